@@ -36,6 +36,7 @@ pub mod man_pages;
 pub mod metrics;
 pub mod migrate;
 pub mod net;
+mod network_egress;
 mod network_policy;
 pub mod network_test;
 pub mod port_forward;

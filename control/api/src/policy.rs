@@ -1,20 +1,47 @@
-//! Lists the rules of network policy, and changes the isolation of a network.
+//! Lists the rules of network policy, changes the isolation of a network, and sets the swarm's default egress
+//! rules.
 
 use hyper::body::Incoming;
-use skep_model::api::policy::{PolicyList, SetIsolation};
-use skep_model::{Change, IsolateNetwork};
-use skep_orchestrator::network::policy;
+use skep_model::api::policy::{PolicyList, SetDefaultEgress, SetIsolation};
+use skep_model::{Change, DEFAULT_AUDIT_LABEL, EGRESS_LABEL, IsolateNetwork, allow_list, policy_rules};
+use skep_orchestrator::network::{default_egress, policy};
 
 use crate::Api;
 use crate::core::name_lookup;
-use crate::response::{ApiResult, ok, read_skep_json};
+use crate::response::{ApiResult, bad_request, ok, read_skep_json};
+use crate::swarm::set_labels;
 
 /// `GET /skep/policy`.
 pub async fn list(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    ok(&PolicyList {
-        rules: policy::list(&state),
-    })
+    let mut rules = policy::list(&state);
+    rules.extend(default_egress::entries(&state));
+    rules.sort();
+    ok(&PolicyList { rules })
+}
+
+/// `GET /skep/policy/egress`.
+pub async fn egress(api: &Api) -> ApiResult {
+    let (_, state) = api.fresh_state().await?;
+    ok(&default_egress::list(&state))
+}
+
+/// `POST /skep/policy/egress`: replaces the default rules and their mode in one change. Responds like `GET`.
+pub async fn set_egress(api: &Api, body: Incoming) -> ApiResult {
+    let SetDefaultEgress { allow, audit } = read_skep_json(body).await?;
+    policy_rules::parse_egress(&allow).map_err(bad_request)?;
+    let has_rules = allow.trim() != allow_list::ALL;
+    if audit && !has_rules {
+        return Err(bad_request(
+            "'all' alone refuses nothing, so there is nothing to audit",
+        ));
+    }
+    let labels = vec![
+        (EGRESS_LABEL, has_rules.then_some(allow)),
+        (DEFAULT_AUDIT_LABEL, audit.then(|| "true".to_string())),
+    ];
+    set_labels(api, labels).await?;
+    egress(api).await
 }
 
 /// `POST /skep/networks/NAME/isolation`. Responds with the resulting isolation.

@@ -29,6 +29,7 @@ pub mod desired_state;
 pub mod device_label;
 pub mod docker_socket;
 pub mod duration;
+pub mod egress_exclusion;
 pub mod feature_level;
 pub mod floating_ip;
 pub mod flow;

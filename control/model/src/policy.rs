@@ -5,6 +5,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
+use crate::allow_list::ALL;
 use crate::json::Labels;
 use crate::spec::PortConfig;
 use crate::{NetworkId, ServiceId};
@@ -16,6 +17,9 @@ pub const EGRESS_LABEL: &str = "skep.network.egress";
 /// The service label that enables audit mode: violations of the service's rules are reported, but not
 /// blocked. The value is `from` or `egress` for one of the two labels, or `true` for both.
 pub const AUDIT_LABEL: &str = "skep.network.audit";
+/// The swarm's label that puts its default egress rules into audit mode. The rules are the swarm's
+/// [`EGRESS_LABEL`].
+pub const DEFAULT_AUDIT_LABEL: &str = "skep.network.default-audit";
 /// The network label that isolates the stacks on the network: `on` or `audit`.
 pub const ISOLATE_LABEL: &str = "skep.network.isolate";
 /// The network label that lists the services which are exempt from isolation.
@@ -120,6 +124,12 @@ pub fn audits(labels: &Labels, label: &str) -> bool {
         Some("egress") => label == EGRESS_LABEL,
         _ => false,
     }
+}
+
+/// Reads the egress rules from the labels of a service or of the swarm. The value `all` alone sets no rules.
+pub fn egress_rules_of(labels: &Labels) -> Option<&str> {
+    let rules = labels.get(EGRESS_LABEL)?;
+    (rules.trim() != ALL).then_some(rules.as_str())
 }
 
 /// Reads the isolation from a network's labels.

@@ -1,11 +1,15 @@
 //! Parses the values of the labels `skep.network.from` and `skep.network.egress`. Both are lists of
-//! `PEER[:PORT[-PORT][/PROTOCOL]]`, separated by commas, or the keyword `none`.
+//! `PEER[:PORT[-PORT][/PROTOCOL]]`, separated by commas, or the keyword `none`. Egress rules may also have
+//! exclusions: see `egress_exclusion.rs`.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
 use super::ip_networks::parse_networks;
+use crate::allow_list::ALL;
+use crate::egress_exclusion::Exclusion;
 use crate::gateway;
 
 /// The value that allows nothing.
@@ -15,6 +19,11 @@ pub const MAX_PORT_RANGES: usize = 16;
 const MAX_RULES_PER_LABEL: usize = 1024;
 /// The max length of a DNS name without the final dot (RFC 1035, 3.1).
 const MAX_NAME_LEN: usize = 253;
+/// The networks of [`Destination::All`].
+pub const ALL_NETWORKS: [IpNet; 2] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
+];
 
 /// One entry of a label.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +64,10 @@ pub enum Destination {
     Network(IpNet),
     /// A DNS name in lower case, without a final dot. It may begin with `*.`.
     Name(String),
+    /// Every address outside the service's overlay networks.
+    All,
+    /// Closes addresses to all other entries, except to networks within the exclusion.
+    Excluded(Exclusion),
 }
 
 /// Parses the value of `skep.network.from`. The error names the invalid entry.
@@ -64,7 +77,46 @@ pub fn parse_ingress(text: &str) -> Result<Vec<Rule<Source>>, String> {
 
 /// Parses the value of `skep.network.egress`. The error names the invalid entry.
 pub fn parse_egress(text: &str) -> Result<Vec<Rule<Destination>>, String> {
-    parse_list(text, parse_destination)
+    let rules = parse_list(text, parse_destination)?;
+    check_exclusions(&rules)?;
+    Ok(rules)
+}
+
+/// The number of entries that a label adds to the swarm's limit. An entry may take two networks in the data
+/// plane, so an exclusion with more networks counts as several entries.
+pub fn count_entries(text: &str) -> usize {
+    let count = |entry: &str| match Exclusion::parse(entry.trim()) {
+        Some(Ok(exclusion)) => exclusion.networks().len().div_ceil(2),
+        _ => 1,
+    };
+    text.split(',').map(count).sum()
+}
+
+/// Refuses exclusions that would not do what they say.
+fn check_exclusions(rules: &[Rule<Destination>]) -> Result<(), String> {
+    let mut allowed: BTreeSet<IpNet> = BTreeSet::new();
+    let mut excluded: BTreeSet<IpNet> = BTreeSet::new();
+    for rule in rules {
+        match rule.peer {
+            Destination::Excluded(_) if rule.ports.is_some() => {
+                return Err("an exclusion has no ports: it closes all of them".to_string());
+            }
+            // An entry may open one of the private ranges again, because it is only a part of the exclusion.
+            Destination::Excluded(Exclusion::Private) => {}
+            Destination::Excluded(exclusion) => excluded.extend(exclusion.networks()),
+            Destination::All => allowed.extend(ALL_NETWORKS),
+            Destination::Network(network) => allowed.extend([network]),
+            Destination::Internet | Destination::Gateway | Destination::Name(_) => {}
+        }
+    }
+    if let Some(network) = allowed.intersection(&excluded).next() {
+        return Err(format!("{network} is both allowed and excluded"));
+    }
+    let is_exclusion = |rule: &Rule<Destination>| matches!(rule.peer, Destination::Excluded(_));
+    if !rules.is_empty() && rules.iter().all(is_exclusion) {
+        return Err(format!("exclusions alone allow nothing; add the entry {ALL}"));
+    }
+    Ok(())
 }
 
 /// Checks a list of service names.
@@ -154,7 +206,7 @@ fn parse_ports(text: &str) -> Result<PortRange, String> {
 
 fn is_object_name(name: &str) -> bool {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    !name.is_empty() && name.chars().all(is_valid) && name.parse::<std::net::IpAddr>().is_err()
+    !name.is_empty() && name.chars().all(is_valid) && name.parse::<IpAddr>().is_err()
 }
 
 fn parse_source(text: &str) -> Result<Source, String> {
@@ -175,7 +227,11 @@ fn parse_source(text: &str) -> Result<Source, String> {
 }
 
 fn parse_destination(text: &str) -> Result<Destination, String> {
+    if let Some(exclusion) = Exclusion::parse(text) {
+        return exclusion.map(Destination::Excluded);
+    }
     match text {
+        ALL => return Ok(Destination::All),
         "internet" => return Ok(Destination::Internet),
         gateway::NAME => return Ok(Destination::Gateway),
         _ => {}

@@ -23,7 +23,9 @@ use super::state::*;
 use crate::network::allow_list::AllowLists;
 use crate::network::dynamic_ports::fill_dynamic;
 use crate::network::encryption::{self, EncryptionPeers};
-use crate::network::{client_affinity, container_routers, deny_list, dns_zones, ingress_ipv6, policy};
+use crate::network::{
+    client_affinity, container_routers, default_egress, deny_list, dns_zones, ingress_ipv6, policy,
+};
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
@@ -474,7 +476,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
     Some(TaskAssignment {
         id: task.id.clone(),
         service_id: task.service_id.clone(),
-        service: task.service.clone(),
+        service: default_egress::annotations(state, task),
         slot: task.slot,
         spec: task.spec.clone(),
         desired_state: task.desired_state,
@@ -491,7 +493,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
             .map_or(0, |s| update_settings::transfer_drain(&s.spec)),
         runs_when_listening: service.is_some_and(|s| update_settings::runs_when_listening(&s.spec)),
         generic: task.generic.clone(),
-        workload: service.map(|service| policy::local_workload(&service.spec)),
+        workload: service.map(|service| default_egress::local_workload(state, &service.spec)),
         default_log_driver: task.default_log_driver.clone(),
         allowed: match has_host_port {
             true => AllowLists::from_state(state).for_labels(labels),

@@ -6,6 +6,7 @@ pub mod allow_list;
 pub(crate) mod client_affinity;
 pub mod connectivity;
 pub mod container_routers;
+pub mod default_egress;
 pub mod deny_list;
 pub mod dns_zones;
 pub mod dynamic_ports;

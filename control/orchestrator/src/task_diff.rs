@@ -32,7 +32,7 @@ pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> boo
 /// queries could bypass new egress rules.
 fn same_dns_route(service: &Service, task: &Task) -> bool {
     !task.spec.container.has_net_admin()
-        || task.service.labels.contains_key(EGRESS_LABEL) == service.spec.labels.contains_key(EGRESS_LABEL)
+        || egress_rules_of(&task.service.labels).is_some() == egress_rules_of(&service.spec.labels).is_some()
 }
 
 /// Returns the comparable parts of an endpoint spec. An absent spec gives the same result as an empty spec.
@@ -130,6 +130,7 @@ mod tests {
         assert!(is_kept("CAP_CHOWN", None));
         assert!(is_kept("CAP_NET_ADMIN", Some("internet")));
         assert!(!is_kept("CAP_NET_ADMIN", None));
+        assert!(!is_kept("CAP_NET_ADMIN", Some("all")));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod bytes;
 mod catalog;
 mod compose_labels;
 mod cron;
+mod default_egress;
 mod deny_list;
 mod drain;
 mod encryption;

@@ -152,6 +152,27 @@ pub struct Ports {
 }
 
 impl Ports {
+    /// A bit in `protocols` of the first range. It is no protocol, so it opens no port.
+    const EXCLUDED: u16 = 8;
+
+    /// Marks a value of `EGRESS_NETWORKS` whose network lies within an exclusion. Only the value's own ports
+    /// are open there: `internet` and DNS names do not apply.
+    pub const fn set_excluded(&mut self) {
+        self.ranges[0].protocols |= Self::EXCLUDED;
+    }
+
+    /// The same ports without the mark of [`Self::set_excluded`].
+    pub const fn without_exclusion(mut self) -> Self {
+        self.ranges[0].protocols &= !Self::EXCLUDED;
+        self
+    }
+
+    /// See [`Self::set_excluded`].
+    #[inline(always)]
+    pub const fn is_excluded(&self) -> bool {
+        self.ranges[0].protocols & Self::EXCLUDED != 0
+    }
+
     /// Whether the set has this port (host order) of the IP protocol.
     #[inline(always)]
     pub fn contains(&self, protocol: u8, port: u16) -> bool {

@@ -271,8 +271,9 @@ impl Datapath {
         egress_networks: &EgressNetworks,
     ) -> Result<usize, DatapathError> {
         self.maps.contents.rules.add(&desired.rules)?;
-        self.maps.egress_networks.add(egress_networks)?;
         let removed = self.maps.contents.rules.prune(&desired.rules)?;
+        // Lift old exclusions only now, when the rules that they limited are gone.
+        self.maps.egress_networks.add(egress_networks)?;
         self.maps.egress_networks.prune(egress_networks)?;
         if self.is_policy_dirty {
             self.maps.advance_policy_generation()?;

@@ -7,6 +7,7 @@
 mod certificates;
 mod dashboard_api;
 mod dashboard_browser;
+mod default_egress;
 mod examples;
 mod fail_closed;
 mod fixture;
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
         policy::TESTS,
         policy_audit::TESTS,
         policy_bypasses::TESTS,
+        default_egress::TESTS,
         load_balancer::TESTS,
         dashboard_browser::TESTS,
         certificates::TESTS,

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use skep_client::output::Output;
 
+use super::network_egress::{self, EgressCommand};
 use super::network_policy::{self, IsolateCommand, PolicyCommand};
 use super::{swarm, tables};
 
@@ -12,6 +13,11 @@ pub enum NetCommand {
     Isolate {
         #[command(subcommand)]
         command: IsolateCommand,
+    },
+    /// Choose where services may connect by default. A service's label skep.network.egress takes precedence
+    Egress {
+        #[command(subcommand)]
+        command: EgressCommand,
     },
     /// Inspect the network rules
     Policy {
@@ -33,6 +39,7 @@ pub enum NetCommand {
 pub async fn run(command: NetCommand) -> anyhow::Result<()> {
     match command {
         NetCommand::Isolate { command } => network_policy::isolate(command).await,
+        NetCommand::Egress { command } => network_egress::run(command).await,
         NetCommand::Policy { command } => network_policy::policy(command).await,
         NetCommand::Drops(Output { format }) => {
             format.print(&skep_client::get("/skep/net/drops").await?, tables::drops)

@@ -1,4 +1,4 @@
-//! Types for `skep net isolate` and `skep net policy ls`.
+//! Types for `skep net isolate`, `skep net egress` and `skep net policy ls`.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,11 +26,41 @@ pub struct PolicyList {
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PolicyEntry {
-    /// `network` or `service`.
+    /// `network`, `service` or `swarm`.
     pub kind: String,
     pub name: String,
     pub label: String,
     /// The value of a service's label, or the proxies of an isolated network.
     pub allows: String,
     pub audit: bool,
+}
+
+/// The body of `POST /skep/policy/egress`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetDefaultEgress {
+    /// The rules, written as in the label `skep.network.egress`. `all` removes the default.
+    pub allow: String,
+    #[serde(default)]
+    pub audit: bool,
+}
+
+/// The response to `GET` and `POST /skep/policy/egress`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EgressList {
+    /// The swarm's default rules, or `all`.
+    pub allow: String,
+    pub audit: bool,
+    /// The services with an egress label of their own, sorted by name.
+    pub services: Vec<PolicyEntry>,
+    /// The services without a label to which a default cannot apply, sorted by name.
+    pub unfiltered: Vec<UnfilteredService>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnfilteredService {
+    pub service: String,
+    pub reason: String,
 }

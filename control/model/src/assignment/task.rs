@@ -11,7 +11,7 @@ use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::netip;
 use crate::object::{NetworkAttachment, TaskState};
 use crate::open_enum::{OpenEnum, enum_accessors};
-use crate::policy::{EGRESS_LABEL, WorkloadAssignment};
+use crate::policy::{WorkloadAssignment, egress_rules_of};
 use crate::spec::{Annotations, GenericResource, PortConfig, TaskSpec};
 use crate::time::Nanos;
 
@@ -93,7 +93,7 @@ impl TaskAssignment {
     /// Whether the task's DNS queries must follow the container's own routes. This is true for a container
     /// with `NET_ADMIN`, which may run a VPN, unless the service had egress rules when the task was created.
     pub fn routes_own_dns(&self) -> bool {
-        self.spec.container.has_net_admin() && !self.service.labels.contains_key(EGRESS_LABEL)
+        self.spec.container.has_net_admin() && egress_rules_of(&self.service.labels).is_none()
     }
 
     pub fn network_ids(&self) -> BTreeSet<NetworkId> {

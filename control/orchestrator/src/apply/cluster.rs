@@ -11,7 +11,7 @@ use super::{cron, network};
 use crate::cron::swarm_labels;
 use crate::errors::failed_precondition;
 use crate::ipam::{FIRST_VNI, ingress_subnet};
-use crate::network::allow_list;
+use crate::network::{allow_list, default_egress};
 use crate::state::ClusterState;
 use crate::trusted_roots;
 
@@ -30,6 +30,7 @@ pub fn init(state: &mut ClusterState, at: ApplyContext, c: &InitCluster) -> Appl
         ..c.cluster.clone()
     }));
     allow_list::check_swarm(&next, &c.cluster.spec)?;
+    default_egress::check_swarm(&next, &c.cluster.spec)?;
     let applied = super::node::create(&mut next, at, &CreateNode { node: c.node.clone() })?;
     // If the user specified address pools, the ingress subnet comes from the first pool.
     let subnet = match c.ingress_subnet.as_str() {
@@ -58,6 +59,7 @@ pub fn init(state: &mut ClusterState, at: ApplyContext, c: &InitCluster) -> Appl
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateCluster) -> ApplyResult {
     if let Some(spec) = &c.spec {
         allow_list::check_swarm(state, spec)?;
+        default_egress::check_swarm(state, spec)?;
         cron::check_swarm(state, &spec.labels)?;
     }
     let labels = swarm_labels(state);

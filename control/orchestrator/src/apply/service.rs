@@ -19,7 +19,7 @@ use crate::floating_ip::{address_of, scope_of};
 use crate::gateway::{self, name_bindings};
 use crate::ipam::{self, AddressAllocator, Family};
 use crate::network::port_limit::check_port_limit;
-use crate::network::{address_port_conflicts, policy};
+use crate::network::{address_port_conflicts, default_egress, policy};
 use crate::secret_config::{check_references, revisions};
 use crate::state::*;
 
@@ -225,6 +225,7 @@ fn check_spec(state: &ClusterState, spec: &ServiceSpec, old: Option<&Service>) -
     cron::check_service(state, spec)?;
     check_networks(state, spec)?;
     policy::check_service(state, spec)?;
+    default_egress::check_service(state, spec)?;
     floating_ip::check_labels(state, spec, old.map(|old| &old.spec))?;
     check_port_conflicts(state, spec, id)?;
     address_port_conflicts::check(state, spec, id)?;

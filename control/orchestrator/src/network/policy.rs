@@ -16,7 +16,7 @@ use crate::network::allow_list::AllowLists;
 use crate::state::{By, ClusterState, has_ended, networks_of};
 
 /// The max number of rules in the swarm. The data plane has space for all of them on one node.
-const MAX_RULES: usize = 16_384;
+pub(super) const MAX_RULES: usize = 16_384;
 
 /// Checks that a network's isolation can be enforced.
 pub fn check_network(spec: &NetworkSpec) -> Result<(), Rejection> {
@@ -47,7 +47,7 @@ pub fn check_network(spec: &NetworkSpec) -> Result<(), Rejection> {
 pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
     let Some(label) = [INGRESS_LABEL, EGRESS_LABEL]
         .into_iter()
-        .find(|label| spec.labels.contains_key(*label))
+        .find(|label| rules_of(spec, label).is_some())
     else {
         return Ok(());
     };
@@ -56,30 +56,8 @@ pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rej
             entry.check_value().map_err(invalid)?;
         }
     }
-    let cannot_enforce = |reason: &str| Err(invalid(format!("label {label} cannot be enforced: {reason}")));
-    if is_gateway(spec) {
-        return cannot_enforce("the gateway follows its routes; limit its clients with skep.ingress.allow");
-    }
-    if spec.task.container.is_privileged() {
-        return cannot_enforce(&format!(
-            "a container with {PRIVILEGED_LABEL} can change its node's filters; grant single capabilities and devices instead"
-        ));
-    }
-    let networks = networks_of(spec);
-    if networks.is_empty() {
-        return cannot_enforce("the service is on no overlay network; add one");
-    }
-    for target in networks.iter().map(|network| &network.target) {
-        let network = state.networks.get(target);
-        if network.is_none_or(|network| network.spec.is_node_local()) {
-            let name = network.map_or_else(
-                || predefined_name(target).unwrap_or(target),
-                |network| &network.spec.name,
-            );
-            return cannot_enforce(&format!(
-                "the service is on the network {name}, and Skep filters only overlay networks"
-            ));
-        }
+    if let Some(reason) = why_unenforceable(state, spec) {
+        return Err(invalid(format!("label {label} cannot be enforced: {reason}")));
     }
     let others = state
         .services
@@ -94,12 +72,49 @@ pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rej
     Ok(())
 }
 
+/// Returns the reason why no rules can be enforced for the service, if there is one.
+pub(super) fn why_unenforceable(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
+    if is_gateway(spec) {
+        return Some("the gateway follows its routes; limit its clients with skep.ingress.allow".to_string());
+    }
+    if spec.task.container.is_privileged() {
+        return Some(format!(
+            "a container with {PRIVILEGED_LABEL} can change its node's filters; grant single capabilities and devices instead"
+        ));
+    }
+    let networks = networks_of(spec);
+    if networks.is_empty() {
+        return Some("the service is on no overlay network; add one".to_string());
+    }
+    for target in networks.iter().map(|network| &network.target) {
+        let network = state.networks.get(target);
+        if network.is_none_or(|network| network.spec.is_node_local()) {
+            let name = network.map_or_else(
+                || predefined_name(target).unwrap_or(target),
+                |network| &network.spec.name,
+            );
+            return Some(format!(
+                "the service is on the network {name}, and Skep filters only overlay networks"
+            ));
+        }
+    }
+    None
+}
+
 /// The number of entries in a service's ingress and egress rules.
 pub(crate) fn count_rules(spec: &ServiceSpec) -> usize {
     let values = [INGRESS_LABEL, EGRESS_LABEL]
         .into_iter()
-        .filter_map(|label| spec.labels.get(label));
-    values.map(|value| value.split(',').count()).sum()
+        .filter_map(|label| rules_of(spec, label));
+    values.map(policy_rules::count_entries).sum()
+}
+
+/// The value of [`INGRESS_LABEL`] or [`EGRESS_LABEL`], if it limits the service.
+fn rules_of<'a>(spec: &'a ServiceSpec, label: &str) -> Option<&'a str> {
+    match label {
+        EGRESS_LABEL => egress_rules_of(&spec.labels),
+        _ => spec.labels.get(label).map(String::as_str),
+    }
 }
 
 /// Builds the policy assignment of a service for the nodes that do not run its tasks. It has the service's
@@ -120,7 +135,7 @@ pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
 /// A service's name, stack, ingress rules and egress rules, for the nodes that run its tasks.
 pub fn local_workload(spec: &ServiceSpec) -> WorkloadAssignment {
     WorkloadAssignment {
-        egress: spec.labels.get(EGRESS_LABEL).cloned(),
+        egress: egress_rules_of(&spec.labels).map(str::to_string),
         ..public_workload(spec)
     }
 }
@@ -168,7 +183,9 @@ pub fn list(state: &ClusterState) -> Vec<PolicyEntry> {
 
 /// Lists the published ports that have an allow list. Empty if the swarm has no policy.
 pub fn restricted_ports(state: &ClusterState) -> Vec<RestrictedPortsAssignment> {
-    if state.networks.count(By::Policy, "") + state.services.count(By::Policy, "") == 0 {
+    let cluster = state.cluster.as_ref();
+    let has_default = cluster.is_some_and(|cluster| egress_rules_of(&cluster.spec.labels).is_some());
+    if !has_default && state.networks.count(By::Policy, "") + state.services.count(By::Policy, "") == 0 {
         return Vec::new();
     }
     let allow_lists = AllowLists::from_state(state);

@@ -50,7 +50,7 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
         *contents.restricted_ports.entry(key).or_default() |= POLICY_CONFINED | protected | audited;
     }
     set_flags(contents);
-    let mut networks = egress_networks(&policy.egress_networks);
+    let mut networks = egress_networks(policy);
     let is_retained = |key: &EgressKey| retained.contains(&key.subject) || retained.contains(&!key.subject);
     networks.extend(
         actual
@@ -149,20 +149,33 @@ fn set_flags(contents: &mut Contents) {
 
 /// Converts the networks in egress rules to entries of `EGRESS_NETWORKS`. A lookup finds only the longest
 /// matching prefix, so each entry also gets the allowed ports of the larger networks that contain its
-/// network.
-fn egress_networks(networks: &BTreeMap<(u64, IpNet), PortSet>) -> EgressNetworks {
+/// network. An exclusion ends this inheritance.
+fn egress_networks(policy: &Policy) -> EgressNetworks {
     let mut entries = EgressNetworks::new();
-    // The map is sorted, so each network comes before its subnets.
-    let mut ancestors: Vec<(u64, IpNet, PortSet)> = Vec::new();
-    for (&(service, network), ports) in networks {
-        ancestors.retain(|(other, outer, _)| *other == service && outer.contains(&network));
-        let ports = ancestors
-            .last()
-            .map_or_else(|| ports.clone(), |(.., inherited)| inherited | ports);
+    let networks: BTreeSet<&(u64, IpNet)> = policy
+        .egress_networks
+        .keys()
+        .chain(&policy.egress_exclusions)
+        .collect();
+    // The set is sorted, so each network comes before its subnets.
+    let mut ancestors: Vec<(u64, IpNet, PortSet, bool)> = Vec::new();
+    for rule in networks {
+        let (service, network) = *rule;
+        ancestors.retain(|(other, outer, ..)| *other == service && outer.contains(&network));
+        let mut ports = policy.egress_networks.get(rule).cloned().unwrap_or_default();
+        let mut is_excluded = policy.egress_exclusions.contains(rule);
+        if !is_excluded && let Some((_, _, inherited, is_outer_excluded)) = ancestors.last() {
+            ports.extend(inherited.iter().copied());
+            is_excluded = *is_outer_excluded;
+        }
+        let mut value = to_ports(&ports);
+        if is_excluded {
+            value.set_excluded();
+        }
         let host_bits = u32::from(network.max_prefix_len() - network.prefix_len());
         let key = EgressKey::new(service, address(network.network()));
-        entries.insert((EgressKey::BITS - host_bits, key), to_ports(&ports));
-        ancestors.push((service, network, ports));
+        entries.insert((EgressKey::BITS - host_bits, key), value);
+        ancestors.push((service, network, ports, is_excluded));
     }
     entries
 }
@@ -184,4 +197,24 @@ fn to_ports(set: &PortSet) -> Ports {
 /// own.
 pub fn is_public(ip: std::net::IpAddr) -> bool {
     skep_ebpf_common::is_public(address(ip))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_exclusion_inherits_no_ports() {
+        let key = |network: &str| (1_u64, network.parse::<IpNet>().unwrap());
+        let all = || PortSet::from([PortRange::ALL]);
+        let policy = Policy {
+            egress_networks: [(key("::/0"), all()), (key("fd00:1::/32"), all())].into(),
+            egress_exclusions: [key("fc00::/7")].into(),
+            ..Policy::default()
+        };
+        let entries = egress_networks(&policy);
+        let describe = |ports: &Ports| (ports.contains(6, 443), ports.is_excluded());
+        let by_length: Vec<_> = entries.values().map(describe).collect();
+        assert_eq!(by_length, [(true, false), (false, true), (true, true)]);
+    }
 }

@@ -1,6 +1,10 @@
 //! Computes the rules that are in force while new rules replace old ones. Entries are written one by one. If
 //! a port moves from one entry to another, a packet could find it in neither. So each entry first gets its
 //! old and its new ports, and loses the old ones only after all entries and workloads are written.
+//!
+//! An address is excluded as long as the old or the new rules exclude it. Otherwise the `internet` or DNS
+//! rules of one side could open what both forbid. Allowed traffic does not need those rules there, because
+//! the side with the exclusion allows it by a network.
 
 use std::collections::BTreeMap;
 
@@ -44,11 +48,15 @@ fn longest_match(networks: &EgressNetworks, (length, mut key): (u32, EgressKey))
 /// If the ranges do not fit into one entry, the new ones take precedence.
 fn union(new: Option<&Ports>, old: Option<&Ports>) -> Ports {
     let mut both = Ports::default();
-    for range in new.into_iter().chain(old).flat_map(|ports| ports.ranges) {
+    let mut sides = new.into_iter().chain(old);
+    for range in sides.clone().flat_map(|ports| ports.without_exclusion().ranges) {
         let mut slots = both.ranges.iter_mut();
         if let Some(slot) = slots.find(|slot| slot.protocols == 0 || **slot == range) {
             *slot = range;
         }
+    }
+    if sides.any(Ports::is_excluded) {
+        both.set_excluded();
     }
     both
 }
@@ -84,6 +92,22 @@ mod tests {
             table(&[80, 443, 22])
         );
         assert_eq!(rules(&table(&[80]), &table(&[80])), table(&[80]));
+    }
+
+    #[test]
+    fn an_exclusion_of_either_side_applies() {
+        let excluded = |numbers: &[u16]| {
+            let mut ports = ports(numbers);
+            ports.set_excluded();
+            ports
+        };
+        let (large, small) = (prefix([10, 0, 0, 0], 8), prefix([10, 129, 0, 0], 16));
+        let first = EgressNetworks::from([(large, excluded(&[]))]);
+        let second = EgressNetworks::from([(small, ports(&[22]))]);
+        let both = EgressNetworks::from([(large, excluded(&[])), (small, excluded(&[22]))]);
+        assert_eq!(egress_networks(&first, &second), both);
+        assert_eq!(egress_networks(&second, &first), both);
+        assert_eq!(egress_networks(&both, &both), both);
     }
 
     #[test]

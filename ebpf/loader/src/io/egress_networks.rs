@@ -20,17 +20,18 @@ impl EgressTable {
         Ok(Self { map, actual })
     }
 
-    /// Writes the entries that are missing or different.
+    /// Writes the entries that are missing or different. Longer prefixes come first, so that a network is
+    /// never open without its exclusions.
     pub fn add(&mut self, desired: &EgressNetworks) -> Result<(), MapsError> {
         let (written, _) = diff(&self.actual, desired);
-        for (prefix, ports) in written {
+        for (prefix, ports) in written.into_iter().rev() {
             self.map.insert(prefix, ports)?;
             self.actual.insert(prefix, ports);
         }
         Ok(())
     }
 
-    /// Removes the entries that are not in `desired`.
+    /// Removes the entries that are not in `desired`. Shorter prefixes come first, for the same reason.
     pub fn prune(&mut self, desired: &EgressNetworks) -> Result<(), MapsError> {
         let (_, removed) = diff(&self.actual, desired);
         for prefix in removed {

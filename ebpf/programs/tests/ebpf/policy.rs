@@ -2,6 +2,7 @@
 //! compares random rules with a reference model.
 
 mod audit;
+mod exclusions;
 mod gateway;
 mod model;
 mod refused;

@@ -16,7 +16,7 @@ const REPORTS: [&str; 12] = [
     "version", "licences",
 ];
 /// Nouns that end in `s`, but are not the plural of an object.
-const MASS_NOUNS: [&str; 3] = ["dns", "ingress", "metrics"];
+const MASS_NOUNS: [&str; 4] = ["dns", "egress", "ingress", "metrics"];
 
 /// Calls `check` with the path and the definition of each visible command.
 fn for_each_command(check: impl Fn(&str, &Command)) {

@@ -180,6 +180,7 @@ fn note_settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
         let (kind, text) = match key.as_str() {
             // Each service with an allow list already has its own note.
             skep_model::allow_list::LABEL => continue,
+            EGRESS_LABEL => (Loss::Protection, "Docker does not limit where services connect"),
             encryption::LABEL => (
                 Loss::Protection,
                 "Docker encrypts only networks with the option `encrypted`",

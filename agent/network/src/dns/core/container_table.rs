@@ -23,8 +23,8 @@ use std::sync::Arc;
 
 use skep_dns::{Client, ContainerResolver, Egress, OwnNames, StartingTask, Table, Zone};
 use skep_model::{
-    Address, Assignments, DnsConfig, EGRESS_LABEL, EndpointAssignment, NetworkAssignment, NetworkAttachment,
-    NetworkId, ServiceAssignment, ServiceId, TaskState, WorkloadAssignment,
+    Address, Assignments, DnsConfig, EndpointAssignment, NetworkAssignment, NetworkAttachment, NetworkId,
+    ServiceAssignment, ServiceId, TaskState, WorkloadAssignment, egress_rules_of,
 };
 
 use self::entry::{ips, key};
@@ -105,7 +105,7 @@ impl<'a> TableBuilder<'a> {
                 has_net_admin: task.routes_own_dns(),
                 workload: task.workload.as_ref(),
                 // A removed service has no rules any more, but its tasks must stay confined.
-                had_egress_rules: task.service.labels.contains_key(EGRESS_LABEL),
+                had_egress_rules: egress_rules_of(&task.service.labels).is_some(),
                 service_id: &task.service_id,
                 links: compose::links(task),
                 own_names: compose::own_names(assignments, task),

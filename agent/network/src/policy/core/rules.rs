@@ -294,17 +294,24 @@ fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
     for (peer, ports) in ingress_rules(owner) {
         allow(peer, ports);
     }
+    let mut allow_network = |network, ports| {
+        let key = (service, network);
+        policy.egress_networks.entry(key).or_default().insert(ports);
+    };
     for (destination, ports) in egress_rules(owner) {
         match destination {
             Destination::Gateway => allow(RuleKey::GATEWAY, ports),
             Destination::Internet => allow(RuleKey::INTERNET, ports),
             Destination::Name(pattern) => allow(pattern_identity(&pattern), ports),
-            Destination::Network(network) => {
-                policy
-                    .egress_networks
-                    .entry((service, network))
-                    .or_default()
-                    .insert(ports);
+            Destination::Network(network) => allow_network(network, ports),
+            Destination::All => {
+                for network in policy_rules::ALL_NETWORKS {
+                    allow_network(network, ports);
+                }
+            }
+            Destination::Excluded(exclusion) => {
+                let keys = exclusion.networks().into_iter().map(|network| (service, network));
+                policy.egress_exclusions.extend(keys);
             }
         }
     }
@@ -443,11 +450,11 @@ pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
     };
     for (destination, _) in egress_rules(owner) {
         match destination {
-            Destination::Internet => egress.forwards_all = true,
+            Destination::Internet | Destination::All => egress.forwards_all = true,
             Destination::Name(pattern) => egress
                 .patterns
                 .push((pattern.clone(), pattern_identity(&pattern))),
-            Destination::Gateway | Destination::Network(_) => {}
+            Destination::Gateway | Destination::Network(_) | Destination::Excluded(_) => {}
         }
     }
     Some(egress)

@@ -13,6 +13,9 @@ use crate::maps::{
 use crate::scratch::{NetworkScratch, Scratch};
 use crate::transmit::endpoint_key;
 
+/// A result of [`allows_egress`]: an exclusion closes the destination, so no DNS name may open it.
+const EXCLUDED: u32 = 2;
+
 global! {
     /// Copies the workloads at the ends of `scratch.policy.path` to `client` and `server`. The client is the
     /// sender, or the receiver if `is_reply` is 1. An end that is not an endpoint gets a zeroed workload.
@@ -73,12 +76,11 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     let egress_violation = Decision::violation(DropReason::EgressRule, client.has(Workload::EGRESS_AUDIT));
     let has_egress_rules = client.has(Workload::EGRESS_RULES);
     let mut egress = Decision::ALLOW;
-    if has_egress_rules
-        && is_outside
-        && allows_egress(scratch, port) == 0
-        && allows_by_name(scratch, port) == 0
-    {
-        egress = egress_violation;
+    if has_egress_rules && is_outside {
+        let found = allows_egress(scratch, port);
+        if found == EXCLUDED || (found == 0 && allows_by_name(scratch, port) == 0) {
+            egress = egress_violation;
+        }
     }
     // Through the HTTP gateway, a client could reach every service that has an HTTP route, and so bypass its
     // own restrictions. A restricted client therefore needs an egress rule that names the gateway.
@@ -151,6 +153,7 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
 
 global! {
     /// Returns 1 if a network or `internet` in the client's egress rules allows `scratch.policy.destination`.
+    /// Otherwise returns [`EXCLUDED`] or 0.
     fn allows_egress(scratch, port: u32) -> u32 = find_egress_rule
 }
 
@@ -158,9 +161,13 @@ global! {
 fn find_egress_rule<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     let service = scratch.policy.client.service;
     scratch.policy.prefix = Key::new(EgressKey::BITS, scratch.policy.destination);
-    let network = EGRESS_NETWORKS.get(&scratch.policy.prefix);
-    if network.is_some_and(|ports| ports.contains(scratch.packet.headers.protocol, port as u16)) {
-        return 1;
+    if let Some(ports) = EGRESS_NETWORKS.get(&scratch.policy.prefix) {
+        if ports.contains(scratch.packet.headers.protocol, port as u16) {
+            return 1;
+        }
+        if ports.is_excluded() {
+            return EXCLUDED;
+        }
     }
     let is_allowed = allows(scratch, service, RuleKey::INTERNET, port);
     let address = &scratch.policy.destination.address;
