@@ -9,6 +9,7 @@ import { Service } from "./service.js";
 import { Node } from "./node.js";
 import { Nodes } from "./nodes.js";
 import { Ingress, Networks } from "./networks.js";
+import { Connections } from "./connections.js";
 import { Cron } from "./cron.js";
 import { Events } from "./events.js";
 import { Search } from "./search.js";
@@ -17,6 +18,7 @@ const TABS = [
   ["/", "Swarm", Swarm],
   ["/view/nodes", "Nodes", Nodes],
   ["/view/networks", "Networks", Networks],
+  ["/view/connections", "Connections", Connections],
   ["/view/ingress", "Ingress", Ingress],
   ["/view/cron", "Cron", Cron],
   ["/view/events", "Events", Events],

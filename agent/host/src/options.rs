@@ -38,6 +38,9 @@ pub struct Options {
     /// Whether packets between nodes may bypass the host's network stack and firewall
     #[arg(long, value_name = "BOOL", env = "SKEP_FAST_PATH", action = clap::ArgAction::Set, default_value_t = true)]
     pub fast_path: bool,
+    /// Whether this node keeps a history of who talked to whom
+    #[arg(long, value_name = "BOOL", env = "SKEP_FLOW_HISTORY", action = clap::ArgAction::Set, default_value_t = true)]
+    pub flow_history: bool,
     /// Program that moves floating IPs through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
     #[arg(long, value_name = "COMMAND", env = "SKEP_FLOATING_IP_HOOK")]
     pub floating_ip_hook: Option<PathBuf>,

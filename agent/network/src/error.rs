@@ -20,6 +20,8 @@ use crate::links::io::netlink::LinkError;
 pub enum NetworkError {
     #[error("the network of this node has stopped")]
     Stopped,
+    #[error("the flow history does not respond: the disk may be slow")]
+    HistoryBusy,
     #[error("no interface of this node has the data path address {0}")]
     NoSuchAddress(IpAddr),
     #[error("the data plane is not attached to interface {name}: {reason}")]

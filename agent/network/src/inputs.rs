@@ -36,6 +36,8 @@ pub struct NetworkConfig {
     pub memory: u64,
     /// Whether packets between nodes may bypass the network stack.
     pub fast_path: bool,
+    /// Whether the node keeps a history of flows.
+    pub flow_history: bool,
     /// The program that moves floating IPs through a cloud provider's API.
     pub floating_ip_hook: Option<PathBuf>,
     /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS

@@ -11,7 +11,7 @@ use skep_failover::{LeaseStatus, Probe};
 use skep_host::error_format::chain;
 use skep_model::Timestamp;
 use skep_model::api::dns::ZoneServerStatus;
-use skep_model::{Address, NetworkAssignment, PolicyViolation};
+use skep_model::{Address, FlowHistory, Nanos, NetworkAssignment, PolicyViolation};
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -28,6 +28,7 @@ use crate::floating_ip::io::dsr_check::DsrStatus;
 use crate::floating_ip::io::provider;
 use crate::flows::io::cleanup;
 use crate::flows::io::monitor::{Batch, FlowMonitor};
+use crate::flows::io::recorder::RecorderHandle;
 use crate::gateway::core::stats::GatewayStats;
 use crate::io::namespace::Namespace;
 use crate::policy::core::rules::name_violations;
@@ -44,6 +45,8 @@ pub struct Network {
     pub(crate) reconciler: ReconcilerHandle,
     pub(crate) flows: Arc<FlowTables>,
     pub(crate) flow_monitor: Arc<FlowMonitor>,
+    /// `None` if the history of flows is off.
+    pub(crate) recorder: Option<RecorderHandle>,
     pub(crate) dns_counts: Arc<skep_dns::Counts>,
     pub(crate) dns: Mutex<Option<skep_dns::Server>>,
     pub(crate) probes: ProbeHandle,
@@ -249,6 +252,20 @@ impl Network {
         self.flow_monitor.subscribe(now).await
     }
 
+    /// Returns this node's recorded flows that are at most `age` old.
+    ///
+    /// # Errors
+    /// When the network has stopped, or the disk delays the response.
+    pub async fn flow_history(&self, age: Nanos) -> Result<FlowHistory, NetworkError> {
+        match &self.recorder {
+            Some(recorder) => recorder.read(age).await,
+            None => Ok(FlowHistory {
+                flows: Vec::new(),
+                warnings: vec!["the setting flow-history is off".to_string()],
+            }),
+        }
+    }
+
     /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the
     /// local network.
     ///
@@ -299,6 +316,11 @@ impl Network {
         let mut errors = Vec::new();
         if remove {
             errors.extend(self.local_networks.remove_all().await.err().map(Into::into));
+        }
+        if let Some(recorder) = &self.recorder
+            && let Err(error) = recorder.save().await
+        {
+            tracing::warn!(error = %chain(&error), "cannot save the flow history");
         }
         // Stop the helper tasks before the objects that they manage are removed.
         for helper in self.helpers.lock().await.drain(..) {

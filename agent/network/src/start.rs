@@ -37,6 +37,7 @@ use crate::floating_ip::io::raw_socket::RawSocket;
 use crate::floating_ip::io::{dsr_check, provider, router_check};
 use crate::flows::io::cleanup;
 use crate::flows::io::monitor::FlowMonitor;
+use crate::flows::io::recorder::{self, RecorderHandle};
 use crate::gateway::io::socket as gateway_socket;
 use crate::host_ports::io::ipv6_servers::Ipv6Servers;
 use crate::io::namespace::Namespace;
@@ -122,6 +123,7 @@ pub async fn start(
         startup.sinks.name_servers.subscribe(),
         Some(dns_observer.clone()),
     )?;
+    let recorder = startup.start_recorder(data_plane.datapath(), &dns_observer)?;
     let probes = startup.start_probes(data_plane.datapath())?;
     let tunnel = startup.start_tunnel(namespace, &probes.probe);
     let reports = startup.start_reporters(&probes.probe, &tunnel);
@@ -156,6 +158,7 @@ pub async fn start(
         reconciler,
         flows,
         flow_monitor: Arc::new(flow_monitor),
+        recorder,
         dns_counts: dns.counts(),
         dns: Mutex::new(Some(dns)),
         probes,
@@ -224,6 +227,31 @@ impl Startup {
         let (sender, receiver) = watch::channel(T::default());
         self.spawn(task(self, sender));
         receiver
+    }
+
+    /// Starts the history of flows, or deletes it if it is turned off.
+    fn start_recorder(
+        &mut self,
+        datapath: &Datapath,
+        dns_observer: &DnsObserver,
+    ) -> Result<Option<RecorderHandle>, NetworkError> {
+        let kinds = datapath.traffic_kinds()?;
+        if !self.config.flow_history {
+            if let Err(error) = recorder::turn_off(kinds, &self.config.state_dir) {
+                tracing::warn!(error = %chain(&error), "cannot delete the flow history");
+            }
+            return Ok(None);
+        }
+        let (handle, task) = recorder::start(recorder::Setup {
+            kinds: Box::new(kinds),
+            state_dir: self.config.state_dir.clone(),
+            desired: self.desired.clone(),
+            locals: self.driver.connected_endpoints(),
+            dns_events: dns_observer.subscribe(),
+            now: Box::new(|| jiff::Timestamp::now().as_nanosecond() as i64),
+        });
+        self.spawn(task);
+        Ok(Some(handle))
     }
 
     /// Starts the liveness probes, and the tasks that move floating IPs.

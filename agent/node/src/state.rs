@@ -49,6 +49,8 @@ pub struct AgentContext {
     pub has_data_plane: bool,
     /// Whether packets between nodes may bypass the network stack.
     pub fast_path: bool,
+    /// Whether the node keeps a history of flows.
+    pub flow_history: bool,
     /// The program that moves floating IPs through a cloud provider's API.
     pub floating_ip_hook: Option<PathBuf>,
     /// The newest feature level that this agent supports.

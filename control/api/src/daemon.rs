@@ -25,8 +25,8 @@ use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{
-    Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, NetworkAssignment, NetworkId,
-    NodeId, NodeUsageStats, VolumeMarker,
+    Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, FlowHistory, Nanos,
+    NetworkAssignment, NetworkId, NodeId, NodeUsageStats, VolumeMarker,
 };
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
@@ -263,6 +263,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     }
     /// Subscribes to this node's network flows, for as long as the receiver lives.
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
+    /// This node's recorded flows that are at most `age` old.
+    async fn flow_history(&self, _age: Nanos) -> Result<FlowHistory, ApiError> {
+        Err(page_not_found())
+    }
     /// Rotates this node's WireGuard keys. Returns whether this call started a rotation.
     async fn rekey(&self) -> Result<bool, ApiError> {
         Err(page_not_found())

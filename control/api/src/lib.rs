@@ -19,6 +19,7 @@ mod deny_list;
 mod dns_zones;
 mod events;
 mod explain;
+mod flow_history;
 mod flows;
 mod gateway;
 mod ingress;

@@ -17,10 +17,10 @@ use crate::proxy::{ApiRequest, is_grpc, proxy_grpc, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, ok, require_manager};
 use crate::{
-    Api, containers, cron, dashboard_stream, dashboard_switch, deny_list, dns_zones, events, explain, flows,
-    gateway, ingress, join_tokens, local_images, logs, metrics_switch, networks, nodes, object_import,
-    policy, port_forward, resource_usage, secret_contents, secrets_configs, services, stack_preflight, swarm,
-    swarm_backup, system, tasks, upgrade, volumes,
+    Api, containers, cron, dashboard_stream, dashboard_switch, deny_list, dns_zones, events, explain,
+    flow_history, flows, gateway, ingress, join_tokens, local_images, logs, metrics_switch, networks, nodes,
+    object_import, policy, port_forward, resource_usage, secret_contents, secrets_configs, services,
+    stack_preflight, swarm, swarm_backup, system, tasks, upgrade, volumes,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -115,6 +115,8 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "metrics"]) => metrics_switch::update_settings(api, call.request.into_body()).await,
         ("GET", ["skep", "node", "flows"]) => flows::stream_local(api).await,
         ("GET", ["skep", "flows"]) => flows::stream_all(api).await,
+        ("GET", ["skep", "node", "flows", "history"]) => flow_history::show_local(api, &query).await,
+        ("GET", ["skep", "flows", "history"]) => flow_history::show_all(api, &query).await,
         ("GET", ["skep", "watch"]) => dashboard_stream::stream(api, &query).await,
         ("POST", ["skep", "ui"]) => dashboard_switch::update_settings(api, call.request.into_body()).await,
         ("POST", ["skep", "stack", "check"]) => stack_preflight::check(api, call.request.into_body()).await,

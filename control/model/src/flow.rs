@@ -4,7 +4,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Timestamp;
+use crate::{Nanos, SECOND, Timestamp};
+
+/// How long a node keeps a flow in its history.
+pub const FLOW_RETENTION: Nanos = 7 * 86_400 * SECOND;
+/// The address that stands for all clients outside the swarm in the history.
+pub const OUTSIDE_CLIENTS: &str = "0.0.0.0";
 
 /// Packets of one connection, in one direction, within about a second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -58,4 +63,15 @@ pub struct FlowEnd {
     pub node: String,
     /// Whether a destination's `address` is a floating IP or belongs to a node.
     pub is_swarm_address: bool,
+}
+
+/// The response to `GET /skep/flows/history` and `GET /skep/node/flows/history`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlowHistory {
+    /// Each node's latest flow of each kind, without counts. If `opens` is set, `from` is the client, and its
+    /// port is 0. That applies to all protocols.
+    pub flows: Vec<Flow>,
+    /// The reasons why flows may be missing.
+    pub warnings: Vec<String>,
 }

@@ -10,6 +10,7 @@
 mod address;
 mod drop_reason;
 mod flow;
+mod flow_history;
 mod flow_route;
 mod flow_sample;
 pub mod flow_state;
@@ -29,6 +30,7 @@ mod verdict;
 pub use address::*;
 pub use drop_reason::DropReason;
 pub use flow::*;
+pub use flow_history::*;
 pub use flow_route::*;
 pub use flow_sample::*;
 pub use host_sockets::*;

@@ -150,6 +150,10 @@ macro_rules! with_maps {
                 SAMPLE_WINDOW: Array<u32>, Fixed(1), Unpinned;
                 /// The packet samples for `skep flows`.
                 SAMPLES: RingBuf, Samples, Unpinned;
+                /// The set of the kinds of traffic since user space last emptied it. The value is unused.
+                HISTORY: HashMap<Sample, u32>, Fixed(HISTORY_ENTRIES), Pinned;
+                /// The number of the history's current period, or 0 while the history is off.
+                HISTORY_PERIOD: Array<u32>, Fixed(1), Pinned;
                 /// Each socket's original destinations.
                 ORIGINAL_DST: SkStorage<DialedValue>, Fixed(0), Inherited;
                 /// The outer header fields of the packet that was just decapsulated. The map is pinned
@@ -167,6 +171,8 @@ macro_rules! with_maps {
                 UDP_QUOTAS: Array<UdpQuota>, SENDER_BUCKETS;
                 /// The number of multicast copies in the current second, for each bucket of containers.
                 MULTICAST_QUOTAS: Array<CopyQuota>, MULTICAST_BUCKETS;
+                /// The number of entries that each sender has added to `HISTORY` in the current period.
+                HISTORY_QUOTAS: Array<KindQuota>, HISTORY_TOTAL_SLOT + 1;
                 /// Scratch space for data that does not fit on the 512-byte stack. The programs never preempt
                 /// each other on one CPU.
                 SCRATCH: PerCpuArray<Scratch<u32>>, 1;

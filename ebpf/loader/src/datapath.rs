@@ -10,12 +10,14 @@
 //! - `policy` admits resolved addresses, and counts violations.
 //! - `socket_programs` lets local processes reach published ports.
 //! - `flow_sampling` samples packets for `skep flows`.
+//! - `flow_history` reads the kinds of traffic for `skep flows --since`.
 //! - `route_announcer` announces flows that are not on the node that their hash selects.
 //! - `dsr_test_packets` reads the packets that test mode `dsr`.
 
 mod attachments;
 mod deny_list;
 mod dsr_test_packets;
+mod flow_history;
 mod flow_sampling;
 mod flows;
 mod liveness;
@@ -52,6 +54,7 @@ use crate::io::{attach, bpffs};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
 pub use dsr_test_packets::DsrProbes;
+pub use flow_history::TrafficKinds;
 pub use flow_sampling::{FlowSample, Watch};
 pub use flows::FlowTables;
 pub use liveness::Liveness;

@@ -16,7 +16,7 @@ pub use self::core::table_sizes::{BYTES_PER_FLOW, max_flows};
 pub use crate::core::backend_rows;
 pub use datapath::{
     Build, Datapath, DatapathError, DsrProbes, FlowRoutes, FlowSample, FlowTables, Liveness,
-    ResolvedAddresses, Watch,
+    ResolvedAddresses, TrafficKinds, Watch,
 };
 pub use io::attach_point::Hook;
 pub use io::cgroup::has_root as has_cgroup_root;
@@ -29,5 +29,5 @@ pub use skep_ebpf_common::{
     PLACEHOLDERS, PLACEHOLDERS_PREFIX, PortRange, REPLY_ONLY_MARK, Redirect, RuleKey, SOURCE_PORT_MARK,
     TUNNEL_ADDRESSES, ViolationKey, Workload, published,
 };
-pub use skep_ebpf_common::{ADMITTED_MARK, ADMITTED_WITHOUT_DF, UNFILTERED_MARK};
+pub use skep_ebpf_common::{ADMITTED_MARK, ADMITTED_WITHOUT_DF, HISTORY_SHARED_ENTRIES, UNFILTERED_MARK};
 pub use tables::*;

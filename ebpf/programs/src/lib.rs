@@ -8,12 +8,13 @@
 //! `skep flows`. [`host_socket_rules`] decides how the node's own processes connect to published ports, and
 //! which ports they cannot bind. [`verdict`] says what happens to a packet, and [`policy_decision`] whether a
 //! connection is allowed. [`scalar`] passes both between eBPF functions. [`multicast`] limits broadcast and
-//! multicast.
+//! multicast. [`flow_history`] reduces packets to the kinds of traffic that a node remembers.
 #![no_std]
 
 pub mod checksum;
 pub mod family;
 pub mod flood_detection;
+pub mod flow_history;
 pub mod flow_sampler;
 pub mod headers;
 pub mod host_socket_rules;

@@ -74,6 +74,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Resu
         hook: skep_host::options::Attach::Auto.hook(),
         memory: 0,
         fast_path: true,
+        flow_history: true,
         floating_ip_hook: Some(PathBuf::from(super::floating_ip::HOOK)),
         // Only DNS over TLS for outside clients presents a certificate.
         identity: watch::Sender::default().subscribe(),

@@ -20,6 +20,7 @@ const PAGES = {
   nodes: ["/view/nodes", "Fullest disk"],
   node: ["/view/nodes/par-1", "Docker Engine"],
   networks: ["/view/networks", "encrypted"],
+  connections: ["/view/connections", "skep.network.from of shop_db"],
   ingress: ["/view/ingress", "held by fra-1"],
   cron: ["/view/cron", "2026-12-02 03:00 CET"],
   events: ["/view/events", "was scaled from 4 to 6 tasks"],
@@ -293,6 +294,22 @@ async function ways({ manager, page, open }) {
   await page.getByRole("link", { name: "shop_a.25" }).waitFor();
 }
 
+async function connections({ page, open }) {
+  const clients = (...names) =>
+    page.waitForFunction(
+      (expected) => [...document.querySelectorAll(".connections td:first-child")].map((cell) => cell.textContent).join() === expected,
+      names.join(),
+    );
+  await open("/view/connections");
+  await clients("shop_web", "blog", "outside");
+  await page.getByLabel("Service, port or rule").fill("5432");
+  await clients("shop_web", "blog");
+  await page.getByLabel("Period").selectOption("7d");
+  await clients("shop_web", "blog", "report");
+  await page.getByLabel("Verdict").selectOption("dropped");
+  await clients("blog");
+}
+
 /** They become a part of the program. */
 async function files() {
   const all = readdirSync(FILES, { recursive: true }).filter((file) => statSync(FILES + file).isFile());
@@ -318,6 +335,7 @@ export const cases = [
   ["a_service_is_scaled", changes],
   ["all_of_it_by_keyboard", keys],
   ["the_log_is_searched", log],
+  ["connections_are_filtered", connections],
   ["a_few_clicks_lead_to_the_reason", ways],
   ["the_files_are_small", files],
 ];

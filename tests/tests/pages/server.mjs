@@ -74,6 +74,7 @@ export class Manager {
     const [, kind, id, rest] = path.split("/");
     if (path === "/skep/watch") return this.watch(response);
     if (path === "/events") return response.writeHead(200).write(`${EVENTS.map((event) => JSON.stringify(event)).join("\n")}\n`);
+    if (path === "/skep/flows/history") return json(response, history(url.searchParams.get("since")));
     if (path === "/skep/cron") return json(response, CRON);
     if (path.startsWith("/skep/cron/")) return json(response, RUNS);
     if (path.startsWith("/skep/explain/")) return json(response, WHY);
@@ -223,4 +224,17 @@ const WHY = [
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
   const manager = new Manager();
   console.log(`${await manager.start(Number(process.argv[2]) || 0)}/#${TOKEN}`);
+}
+
+/** The flows of two nodes. Only the last week includes the job. */
+function history(since) {
+  const flow = (node, from, to, rest) => ({ at: (AT - 60000) * 1e6, node, from, to, protocol: "tcp", network: "back", ...rest });
+  const db = { service: "shop_db", port: 5432 };
+  const flows = [
+    flow("fra-1", { service: "shop_web" }, db),
+    flow("par-1", { service: "shop_web" }, db),
+    flow("par-1", { service: "blog" }, db, { dropped: "IngressRule", rule: "skep.network.from of shop_db" }),
+    flow("fra-1", { address: "0.0.0.0" }, { service: "mail", port: 25 }, { network: "" }),
+  ];
+  return { flows: since === "7d" ? [...flows, flow("fra-1", { service: "report" }, db)] : flows, warnings: [] };
 }

@@ -47,6 +47,7 @@ fn flows_are_reported(fixture: &Fixture) -> Result<()> {
         }
         Ok(Some(()))
     })?;
+    history_has_the_same_flows(fixture)?;
     let wrong = fixture
         .node(1)
         .skep_output(&["flows", "--service", "nobdy"])?
@@ -111,6 +112,20 @@ fn failed_flows_are_reported(
         let get = ["get", &url, "--timeout-ms", DROP_TIMEOUT_MS];
         fixture.cluster.client.testbox(&get).map(drop)
     })
+}
+
+/// The history of another node has the flows of [`failed_flows_are_reported`].
+fn history_has_the_same_flows(fixture: &Fixture) -> Result<()> {
+    let since = ["flows", "--since", "1h", "--service", "caller"];
+    let table = fixture.node(1).skep(&since)?;
+    for (to, verdict) in [("nobody:80", "no running task"), ("server:81", "nothing listens")] {
+        let has_row = table.lines().any(|row| row.contains(to) && row.contains(verdict));
+        ensure!(has_row, "no row for {to}:\n{table}");
+    }
+    let suggest = ["flows", "--since", "1h", "--service", "server", "--suggest"];
+    let labels = fixture.node(1).skep(&suggest)?;
+    ensure!(labels.contains("caller:81/tcp"), "{labels}");
+    Ok(())
 }
 
 /// Repeats an action until its flow is reported.

@@ -1,6 +1,7 @@
 //! `skep flows`: shows who talks to whom and which packets are dropped, as a table or line by line
 //! (`--follow`). `control/model/src/flow.rs` defines a flow.
 
+mod history;
 mod suggest;
 
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::Value;
 use skep_client::output::Format;
-use skep_client::{Lines, escape, follow};
+use skep_client::{escape, follow};
 use skep_ebpf_loader::DropReason;
 use skep_host::{say, say_error, terminal};
 use skep_model::api::policy::PolicyList;
@@ -39,6 +40,9 @@ pub struct Options {
     /// How long to observe, such as 10m [default: 5s, or 1m with --suggest]
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, conflicts_with = "follow")]
     duration: Option<Duration>,
+    /// Read the recorded history instead of observing, such as 24h or at most 7d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["follow", "duration"])]
+    since: Option<Duration>,
     /// Show only traffic to or from this service
     #[arg(long)]
     service: Option<String>,
@@ -120,7 +124,11 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
         true => skep_client::get("/skep/policy").await?,
         false => PolicyList::default(),
     };
-    let mut lines = open(&mut options).await?;
+    let path = stream_path(&mut options).await?;
+    if let Some(age) = options.since {
+        return print_history(&options, &policy, history::fetch(path, age).await?);
+    }
+    let mut lines = follow(path).await?;
     let default = if options.suggest {
         SUGGEST_DURATION
     } else {
@@ -167,8 +175,30 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the flow stream. On a manager it covers all nodes, and on a worker only this node.
-async fn open(options: &mut Options) -> anyhow::Result<Lines> {
+fn print_history(options: &Options, policy: &PolicyList, mut flows: Vec<Flow>) -> anyhow::Result<()> {
+    flows.retain(|flow| options.matches(flow));
+    if options.suggest {
+        let mut suggestions = Suggestions::default();
+        for flow in &flows {
+            suggestions.add(flow);
+        }
+        say!(
+            "{}",
+            suggestions.format(options.service.as_deref(), &policy.rules)
+        );
+    } else if options.format == Format::Json {
+        for flow in &flows {
+            let json = serde_json::to_value(flow)?;
+            terminal::stream_line(&with_rfc3339(&json, TimeFormat::UnixNanoseconds)?.to_string());
+        }
+    } else {
+        say!("{}", history::format(&flows, verdict_text));
+    }
+    Ok(())
+}
+
+/// Returns the path of the flow stream. On a manager it covers all nodes, and on a worker only this node.
+async fn stream_path(options: &mut Options) -> anyhow::Result<&'static str> {
     let status: Status = skep_client::get("/skep/status").await?;
     if status
         .swarm
@@ -176,7 +206,7 @@ async fn open(options: &mut Options) -> anyhow::Result<Lines> {
         .is_none_or(|member| member.role != Role::Manager)
     {
         say_error!("this node is not a manager: only its own packets are shown");
-        return follow("/skep/node/flows").await;
+        return Ok("/skep/node/flows");
     }
     let get = async |path: String| skep_client::get::<Value>(&path).await;
     let resolved = options.resolve_names(get).await;
@@ -184,7 +214,7 @@ async fn open(options: &mut Options) -> anyhow::Result<Lines> {
         Some(service) => with_suggestion(service, resolved).await?,
         None => resolved?,
     }
-    follow("/skep/flows").await
+    Ok("/skep/flows")
 }
 
 /// The display name of a flow's endpoint: its task, service, DNS name or address.
@@ -338,6 +368,7 @@ mod tests {
             follow: false,
             suggest: false,
             duration: None,
+            since: None,
             service: Some(service.to_string()),
             node: None,
             verdict,
@@ -356,6 +387,7 @@ mod tests {
             follow: false,
             suggest: false,
             duration: None,
+            since: None,
             service: Some("s1".to_string()),
             node: Some("n1".to_string()),
             verdict: None,

@@ -54,6 +54,7 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
             | ["skep", "cron" | "explain", _]
             | ["skep", "cron" | "stats" | "floating-ips" | "containers"]
             | ["skep", "node", "floating-ips"]
+            | ["skep", "flows", "history"]
             | ["skep", "ingress", "allow"],
         ) => Ok(Action::Forward(target(query))),
         ("POST", ["services", service, "update"]) if can_change => parse_update(service, query)

@@ -30,7 +30,10 @@ use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
-use skep_model::{Assignments, AttachmentId, Flow, NetworkId, NodeUsageStats, VolumeMarker, VolumeSource};
+use skep_model::{
+    Assignments, AttachmentId, Flow, FlowHistory, Nanos, NetworkId, NodeUsageStats, VolumeMarker,
+    VolumeSource,
+};
 use skep_monitoring::stats::measure;
 use skep_network::core::ports::{PortRecord, protocol_name};
 use skep_volume::api::handler as volume_api;
@@ -309,6 +312,10 @@ impl NodeDaemon for Daemon {
 
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
         status_endpoints::subscribe_flows(self).await
+    }
+
+    async fn flow_history(&self, age: Nanos) -> Result<FlowHistory, ApiError> {
+        status_endpoints::flow_history(self, age).await
     }
 
     async fn rekey(&self) -> Result<bool, ApiError> {

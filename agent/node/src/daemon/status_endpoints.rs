@@ -35,7 +35,7 @@ use skep_model::api::status::{
     Status, SwarmStatus, TaskSummary,
 };
 use skep_model::api::ui::{UiLink, UiStatus};
-use skep_model::{Flow, Role};
+use skep_model::{Flow, FlowHistory, Nanos, Role};
 use skep_monitoring::stats::disks;
 use skep_monitoring::{alerts, health, metrics};
 use skep_network::floating_ip::core::status::status_rows;
@@ -130,6 +130,12 @@ pub async fn subscribe_flows(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<
     let clock = daemon.context.clock.clone();
     let flows = network.flows(move || clock.now()).await;
     flows.map_err(|error| errors::error(503, chain(&error)))
+}
+
+pub async fn flow_history(daemon: &Daemon, age: Nanos) -> Result<FlowHistory, ApiError> {
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
+    let history = network.flow_history(age).await;
+    history.map_err(|error| errors::error(503, chain(&error)))
 }
 
 pub fn tunnel(daemon: &Daemon) -> Tunnel {

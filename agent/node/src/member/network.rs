@@ -149,6 +149,7 @@ fn config(
         is_new,
         data_path_port: data_path_port(&desired.assignments),
         fast_path: context.fast_path,
+        flow_history: context.flow_history,
         floating_ip_hook: context.floating_ip_hook.clone(),
         identity: identity.subscribe(),
     })

@@ -128,6 +128,7 @@ pub fn is_node_request(method: &str, path: &[&str]) -> bool {
         (
             "GET",
             ["skep", "node", "stats" | "flows"]
+                | ["skep", "node", "flows", "history"]
                 | ["skep", "dns", "status"]
                 | ["skep", "inventory", _]
                 | ["volumes"]

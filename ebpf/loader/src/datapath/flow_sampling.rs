@@ -140,7 +140,7 @@ impl Drop for Watch {
     }
 }
 
-fn decode(sample: &Sample) -> FlowSample {
+pub(super) fn decode(sample: &Sample) -> FlowSample {
     let end = |address: Address, port_be: u16| SocketAddr::new(ip(address), u16::from_be(port_be));
     let non_zero = |address: Address| (!address.is_none()).then_some(address);
     FlowSample {

@@ -174,6 +174,15 @@ impl<K: Pod + Ord, V: Pod> PrefixMap<K, V> {
 }
 
 impl<V: Pod> ArrayMap<V> {
+    /// Opens another handle to a pinned array.
+    pub fn open_pinned_array(pins: &Path, declared: map_spec::Array<V>) -> Result<Self, MapsError> {
+        let name = declared.name();
+        let map: Array<MapData, V> = MapData::from_pin(pins.join(name))
+            .and_then(|data| Map::from_map_data(data)?.try_into())
+            .map_err(|source| MapsError::Open { map: name, source })?;
+        Ok(Self { name, map })
+    }
+
     pub fn get(&self, index: u32) -> Result<V, MapsError> {
         self.check_read(self.map.get(&index, 0))
     }

@@ -12,6 +12,7 @@ mod encrypted;
 mod fast_path;
 mod floating_ip;
 mod floating_ip_packets;
+mod flow_history;
 mod flow_monitor;
 mod flow_table_pressure;
 mod forged_packets;

@@ -1,5 +1,5 @@
 //! Connects the DNS server to network policy. When an allowed name is resolved, allows its addresses in the
-//! data plane. Also reports resolved and denied names to `skep flows`.
+//! data plane. Also reports resolved and denied names to `skep flows` and its history.
 
 use std::error::Error;
 

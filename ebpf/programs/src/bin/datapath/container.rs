@@ -50,6 +50,7 @@ pub fn run<A: Family>(
     if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }
+    scratch.history.select(skb.ifindex(), scratch.network.vni);
     if A::KEY_BIT == 0 && scratch.packet.headers.destination_be.address() == Address::v4(resolver_be()) {
         return to_resolver(skb, scratch);
     }

@@ -14,7 +14,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::maps::{OWN_ADDRESSES, node};
-use crate::scratch::{PortScratch, ReturnPath, Scratch};
+use crate::scratch::{FROM_OUTSIDE, PortScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::{flows, mesh};
 
@@ -58,6 +58,7 @@ pub fn resume(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     if !mesh::find_port(scratch) {
         return Verdict::drop(DropReason::NoBackend);
     }
+    scratch.history.select(FROM_OUTSIDE, scratch.network.vni);
     scratch.mesh.entry = node();
     scratch.mesh.origin = u32::from(ORIGIN_UPLINK);
     let verdict = mesh::forward(skb, scratch);

@@ -22,6 +22,7 @@ mod flows;
 mod global_functions;
 mod gwbridge;
 mod headers;
+mod history;
 mod host;
 mod ipsec;
 mod link_layer;
@@ -70,6 +71,7 @@ fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A
     let verdict = match A::scratch() {
         Some(scratch) => {
             let verdict = program(&mut skb, scratch);
+            let verdict = history::complete(scratch, verdict);
             let verdict = reject::complete(&mut skb, scratch, verdict);
             transmit_vxlan::complete(&mut skb, verdict)
         }

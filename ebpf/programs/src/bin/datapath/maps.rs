@@ -8,6 +8,7 @@ use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramAr
 use skep_ebpf_common::map_spec::{Capacity, MapSpec};
 use skep_ebpf_common::*;
 use skep_ebpf_programs::flood_detection::{Handshakes, RecentSyns, UdpQuota, VerifiedClient};
+use skep_ebpf_programs::flow_history::KindQuota;
 use skep_ebpf_programs::multicast::CopyQuota;
 
 use crate::scratch::{EncapBuffer, Scratch};

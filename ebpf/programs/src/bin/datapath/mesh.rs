@@ -256,6 +256,8 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     let Some(found) = flows::find(&scratch.packet.key, FLOW_MESH) else {
         return Verdict::UNDECIDED;
     };
+    // Outside clients choose their own ports, so a reply to them could look like a request.
+    scratch.history.is_selected = 0;
     scratch.packet.read_clock();
     let dialed_be = A::of(&found.value.dialed);
     let return_node = found.value.return_node;

@@ -10,9 +10,10 @@ use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
-    Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row, RuleKey,
+    Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row, RuleKey, Sample,
     Workload,
 };
+use skep_ebpf_programs::flow_history::RecentKinds;
 use skep_ebpf_programs::flow_sampler::Sampler;
 use skep_ebpf_programs::headers::{Headers, Tuple};
 use skep_ebpf_programs::mesh::State;
@@ -42,6 +43,7 @@ pub struct Scratch<A> {
     /// The packet sampler's state (`flow_monitor.rs`). It is kept here because a separate map would cost a
     /// helper call on older kernels.
     pub sampler: Sampler,
+    pub history: HistoryScratch,
 }
 
 /// The packet's headers, and its entries in the tables of `flows.rs`.
@@ -207,6 +209,29 @@ pub struct MulticastScratch {
     pub query: QueryKey,
     /// The interface of the last receiver that was found, or 0. That receiver has no copy yet.
     pub pending: u32,
+}
+
+/// The interface that the history shows for packets of outside clients.
+pub const FROM_OUTSIDE: u32 = 0;
+
+/// The scratch data of `history.rs`.
+#[repr(C, align(8))]
+pub struct HistoryScratch {
+    /// The key of `HISTORY`. The fields that a kind lacks are never written, and so stay zero.
+    pub kind: Sample,
+    /// 1 if the current packet is to be recorded. It is 0 between packets.
+    pub is_selected: u32,
+    pub recent: RecentKinds,
+}
+
+impl HistoryScratch {
+    /// Selects the current packet. `ifindex` is its container's interface, or [`FROM_OUTSIDE`].
+    #[inline(always)]
+    pub fn select(&mut self, ifindex: u32, network: u32) {
+        self.kind.ifindex = ifindex;
+        self.kind.network = network;
+        self.is_selected = 1;
+    }
 }
 
 /// The bytes that encapsulation adds: the outer IP, UDP and VXLAN headers, and the inner Ethernet header.

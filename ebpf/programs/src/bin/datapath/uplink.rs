@@ -16,7 +16,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::headers::read_headers;
 use crate::maps::{DSR_PROBES, OWN_ADDRESSES, node, probe_port_be};
-use crate::scratch::{ReturnPath, Scratch};
+use crate::scratch::{FROM_OUTSIDE, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::leads_to_container;
 use crate::{
@@ -83,6 +83,9 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     scratch.network.vni = 0;
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(&mut scratch.packet, &scratch.network);
     let is_published = known && mesh::find_port(scratch);
+    if is_published {
+        scratch.history.select(FROM_OUTSIDE, scratch.network.vni);
+    }
     if is_published && scratch.port.published.flags & published::DENY_LIST != 0 {
         let verdict = deny_list::check(&scratch.packet.headers);
         if verdict != Verdict::UNDECIDED {
