@@ -1,5 +1,5 @@
 //! Closes the restricted ports of protected services to containers on Docker's bridges. The data plane does
-//! the same for containers on overlay networks (`ebpf/programs/src/bin/datapath/policy.rs`).
+//! the same for containers on overlay networks (`ebpf/programs/src/bin/datapath/policy_leaving.rs`).
 //!
 //! The container's own node must refuse the connection. Other nodes see it come from a node, and allow lists
 //! admit all nodes.

@@ -24,8 +24,8 @@ use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::{
-    arp, flows, gwbridge, mesh, multicast, policy, port_collisions, router_containers, source_ports,
-    transmit, vip,
+    arp, flows, gwbridge, mesh, multicast, policy, policy_leaving, port_collisions, router_containers,
+    source_ports, transmit, vip,
 };
 
 const DNS_PORT: u16 = 53;
@@ -142,7 +142,7 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     // Egress rules are not checked for DNS queries, because the DNS server applies them to each name.
     if !is_dns && scratch.sender.policy != 0 {
-        let verdict = policy::leaving(skb, scratch);
+        let verdict = policy_leaving::leaving(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }
@@ -249,7 +249,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         return Verdict::refuse(DropReason::NoIpv6Route);
     }
     if scratch.sender.policy != 0 {
-        let verdict = policy::leaving(skb, scratch);
+        let verdict = policy_leaving::leaving(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
         }

@@ -36,6 +36,7 @@ mod neighbour;
 mod overlay;
 mod peer_reset;
 mod policy;
+mod policy_leaving;
 mod policy_rules;
 mod port_collisions;
 mod reject;

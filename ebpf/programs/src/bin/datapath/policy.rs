@@ -7,9 +7,8 @@
 use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    CONFINED_MARK, DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue,
-    OWN_DEDICATED, POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_PROTECTED,
-    POLICY_PROTECTED_AUDIT, PublishedKey, REPLY_ONLY_MARK, RuleKey, SEEN, Sample, ViolationKey, Workload,
+    DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue, RuleKey, SEEN, Sample,
+    ViolationKey, Workload,
 };
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
@@ -20,13 +19,11 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::flows;
 use crate::global_functions::global;
-use crate::maps::{INTERFACES, OWN_ADDRESSES, POLICY_GENERATION, RESTRICTED_PORTS, VIOLATIONS};
+use crate::maps::{INTERFACES, POLICY_GENERATION, VIOLATIONS};
 use crate::multicast_replies;
 use crate::peer_reset::is_bare_reset;
 use crate::policy_rules;
-use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
-use crate::skb::Skb;
-use crate::unconfirmed_addresses;
+use crate::scratch::{NetworkScratch, Path, Scratch};
 
 /// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
@@ -60,87 +57,6 @@ fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_tra
     path.sender_be = *source_be;
     path.destination_be = *destination_be;
     path.receiver_be = *destination_be;
-}
-
-global! {
-    /// Checks a container's packet to its host or to the outside. Returns [`Verdict::UNDECIDED`] if it may
-    /// pass.
-    pub fn leaving(skb, scratch) -> Verdict = check_leaving
-}
-
-#[inline(always)]
-fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let source_be = scratch.packet.headers.source_be;
-    let destination_be = scratch.packet.headers.destination_be;
-    scratch.policy.path = Path {
-        source_be,
-        destination_be,
-        sender_be: source_be,
-        receiver_be: A::default(),
-    };
-    let closed_to = port_restriction(&scratch.sender, &scratch.network, &scratch.packet.headers);
-    if closed_to != 0 {
-        policy_rules::load_workloads(scratch, 0);
-        let is_audited = closed_to & (POLICY_CONFINED | POLICY_PROTECTED) == 0;
-        let decision = Decision::violation(DropReason::RestrictedPort, is_audited);
-        if !is_audited {
-            return reject(scratch, decision, LocalEnds::SENDER);
-        }
-        report(scratch, decision, LocalEnds::SENDER);
-    }
-    if scratch.sender.policy & POLICY_CONFINED != 0
-        && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())
-    {
-        if unconfirmed_addresses::is_dialed(scratch) != 0 {
-            return Verdict::refuse(DropReason::UnconfirmedAddress);
-        }
-        // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
-        skb.set_mark(CONFINED_MARK);
-    }
-    if scratch.sender.policy & POLICY_EGRESS == 0 {
-        return Verdict::UNDECIDED;
-    }
-    scratch.policy.is_reply_only = 0;
-    let verdict = check(scratch, LocalEnds::SENDER);
-    if scratch.policy.is_reply_only != 0 {
-        skb.set_mark(REPLY_ONLY_MARK);
-    }
-    verdict
-}
-
-/// If the packet is for a published port whose allow list this container must not bypass, returns the
-/// `POLICY_` bits that say why. Otherwise returns 0. The container's node must check this. At the entry node,
-/// the packet has a node's source address, and nodes are always allowed.
-#[inline(always)]
-fn port_restriction<A: Family>(
-    sender: &SenderScratch<A>,
-    network: &NetworkScratch<A>,
-    headers: &Headers<A>,
-) -> u32 {
-    let scope =
-        sender.policy & (POLICY_CONFINED | POLICY_PROTECTED | POLICY_CONFINED_AUDIT | POLICY_PROTECTED_AUDIT);
-    if scope == 0 {
-        return 0;
-    }
-    let destination_be = headers.destination_be;
-    if destination_be.is_host_placeholder() {
-        return scope;
-    }
-    let mut key = PublishedKey {
-        address: destination_be.address(),
-        protocol: u16::from(headers.protocol),
-        port_be: headers.tuple.destination_port_be,
-    };
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    if unsafe { OWN_ADDRESSES.get(key.address) }.is_none_or(|own| own.flags & OWN_DEDICATED == 0) {
-        key.address = Default::default();
-    }
-    let closed_to = unsafe { RESTRICTED_PORTS.get(key) }.map_or(0, |closed_to| closed_to & scope);
-    if closed_to != 0 && policy_rules::is_swarm_address(network, &destination_be.address()) {
-        closed_to
-    } else {
-        0
-    }
 }
 
 /// Tracks a packet from the host to a container with egress rules, so that the container may reply.
@@ -465,7 +381,7 @@ fn mark_forbidden_reset<A: Family>(scratch: &mut Scratch<A>) {
 }
 
 #[inline(always)]
-fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) -> Verdict {
+pub fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) -> Verdict {
     // If an endpoint has no entry in `WORKLOADS` yet, the entry will arrive soon. In that case, drop the
     // packet silently, so that the client retransmits instead of failing.
     let is_refused = local.has_sender() && decision != Decision::deny(DropReason::UnknownWorkload);
@@ -478,7 +394,7 @@ fn reject<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalE
 /// Reports a violation of a rule in audit mode. Only the sender's node reports it, so that the violation is
 /// counted once.
 #[inline(always)]
-fn report<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) {
+pub fn report<A: Family>(scratch: &mut Scratch<A>, decision: Decision, local: LocalEnds) {
     if decision != Decision::ALLOW && local.has_sender() {
         // Keep the first violation, at which enforcement would stop.
         if scratch.policy.audited == 0 {

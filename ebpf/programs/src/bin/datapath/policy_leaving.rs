@@ -1,0 +1,99 @@
+//! Enforces network policy on a container's packets to its host or to the outside. `policy.rs` applies the
+//! egress rules. This file adds the limits on published ports, and the marks for the node's firewall.
+
+use skep_ebpf_common::{
+    CONFINED_MARK, DropReason, OWN_DEDICATED, POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS,
+    POLICY_PROTECTED, POLICY_PROTECTED_AUDIT, PublishedKey, REPLY_ONLY_MARK,
+};
+use skep_ebpf_programs::headers::Headers;
+use skep_ebpf_programs::policy_decision::{Decision, LocalEnds};
+use skep_ebpf_programs::verdict::Verdict;
+
+use crate::family::Family;
+use crate::global_functions::global;
+use crate::maps::{OWN_ADDRESSES, RESTRICTED_PORTS};
+use crate::policy::{self, reject, report};
+use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
+use crate::skb::Skb;
+use crate::{policy_rules, unconfirmed_addresses};
+
+global! {
+    /// Checks a container's packet to its host or to the outside. Returns [`Verdict::UNDECIDED`] if it may
+    /// pass.
+    pub fn leaving(skb, scratch) -> Verdict = check_leaving
+}
+
+#[inline(always)]
+fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
+    let source_be = scratch.packet.headers.source_be;
+    let destination_be = scratch.packet.headers.destination_be;
+    scratch.policy.path = Path {
+        source_be,
+        destination_be,
+        sender_be: source_be,
+        receiver_be: A::default(),
+    };
+    let closed_to = port_restriction(&scratch.sender, &scratch.network, &scratch.packet.headers);
+    if closed_to != 0 {
+        policy_rules::load_workloads(scratch, 0);
+        let is_audited = closed_to & (POLICY_CONFINED | POLICY_PROTECTED) == 0;
+        let decision = Decision::violation(DropReason::RestrictedPort, is_audited);
+        if !is_audited {
+            return reject(scratch, decision, LocalEnds::SENDER);
+        }
+        report(scratch, decision, LocalEnds::SENDER);
+    }
+    if scratch.sender.policy & POLICY_CONFINED != 0
+        && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())
+    {
+        if unconfirmed_addresses::is_dialed(scratch) != 0 {
+            return Verdict::refuse(DropReason::UnconfirmedAddress);
+        }
+        // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
+        skb.set_mark(CONFINED_MARK);
+    }
+    if scratch.sender.policy & POLICY_EGRESS == 0 {
+        return Verdict::UNDECIDED;
+    }
+    scratch.policy.is_reply_only = 0;
+    let verdict = policy::check(scratch, LocalEnds::SENDER);
+    if scratch.policy.is_reply_only != 0 {
+        skb.set_mark(REPLY_ONLY_MARK);
+    }
+    verdict
+}
+
+/// If the packet is for a published port whose allow list this container must not bypass, returns the
+/// `POLICY_` bits that say why. Otherwise returns 0. The container's node must check this. At the entry node,
+/// the packet has a node's source address, and nodes are always allowed.
+#[inline(always)]
+fn port_restriction<A: Family>(
+    sender: &SenderScratch<A>,
+    network: &NetworkScratch<A>,
+    headers: &Headers<A>,
+) -> u32 {
+    let scope =
+        sender.policy & (POLICY_CONFINED | POLICY_PROTECTED | POLICY_CONFINED_AUDIT | POLICY_PROTECTED_AUDIT);
+    if scope == 0 {
+        return 0;
+    }
+    let destination_be = headers.destination_be;
+    if destination_be.is_host_placeholder() {
+        return scope;
+    }
+    let mut key = PublishedKey {
+        address: destination_be.address(),
+        protocol: u16::from(headers.protocol),
+        port_be: headers.tuple.destination_port_be,
+    };
+    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
+    if unsafe { OWN_ADDRESSES.get(key.address) }.is_none_or(|own| own.flags & OWN_DEDICATED == 0) {
+        key.address = Default::default();
+    }
+    let closed_to = unsafe { RESTRICTED_PORTS.get(key) }.map_or(0, |closed_to| closed_to & scope);
+    if closed_to != 0 && policy_rules::is_swarm_address(network, &destination_be.address()) {
+        closed_to
+    } else {
+        0
+    }
+}
