@@ -31,7 +31,7 @@ use crate::flows::io::monitor::{Batch, FlowMonitor};
 use crate::flows::io::recorder::RecorderHandle;
 use crate::gateway::core::stats::GatewayStats;
 use crate::io::namespace::Namespace;
-use crate::policy::core::rules::name_violations;
+use crate::policy::core::violations::name_violations;
 use crate::reconciler::io::channels::{ReconcilerRequest, StopRequest};
 use crate::{DesiredNetworkState, Driver, NetworkError};
 

@@ -3,4 +3,6 @@
 pub(crate) mod dns_event;
 pub(crate) mod gateway_ports;
 pub(crate) mod name_patterns;
+pub(crate) mod restricted_ports;
 pub(crate) mod rules;
+pub(crate) mod violations;

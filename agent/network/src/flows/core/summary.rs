@@ -14,7 +14,7 @@ use super::dns_queries::DnsQueries;
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::protocol_of;
 use crate::policy::core::dns_event::DnsEvent;
-use crate::policy::core::rules::rule_label;
+use crate::policy::core::violations::rule_label;
 
 /// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not
 /// counted.

@@ -5,21 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_dns::Egress;
-use skep_ebpf_loader::{
-    DropReason, MAX_PORT_RANGES, Policy, PortRange, RestrictedPort, RuleKey, ViolationKey, Workload,
-};
-use skep_model::policy::{ISOLATE_LABEL, isolation};
+use skep_ebpf_loader::{MAX_PORT_RANGES, Policy, PortRange, RuleKey, Workload};
+use skep_model::policy::isolation;
 use skep_model::policy_rules::{Destination, Source, full_names};
 use skep_model::{
-    Assignments, EGRESS_LABEL, INGRESS_LABEL, NetworkAssignment, NetworkId, NetworkIsolation,
-    PolicyViolation, PublishMode, STACK_LABEL, TaskAssignment, TaskState, WorkloadAssignment, address_ports,
-    allow_list, policy_rules, v4,
+    Assignments, NetworkAssignment, NetworkId, NetworkIsolation, PublishMode, STACK_LABEL, TaskAssignment,
+    TaskState, WorkloadAssignment, address_ports, policy_rules, v4,
 };
 
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::name_hash::hash64;
-use crate::core::ports::protocol_of;
-use crate::policy::core::gateway_ports;
+use crate::policy::core::{gateway_ports, restricted_ports};
 
 const _: () = assert!(MAX_PORT_RANGES == policy_rules::MAX_PORT_RANGES);
 
@@ -175,7 +171,7 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         .map(|endpoint| endpoint.network.vni)
         .collect();
     let mut policy = Policy {
-        restricted_ports: restricted_ports(assignments),
+        restricted_ports: restricted_ports::list(assignments),
         ..Policy::default()
     };
     let mut compiled: BTreeMap<(&str, bool, bool), Workload> = BTreeMap::new();
@@ -404,40 +400,6 @@ fn add_host_ports(policy: &mut Policy, service: u64, task: &TaskAssignment) {
     }
 }
 
-fn restricted_ports(assignments: &Assignments) -> Vec<RestrictedPort> {
-    let dedicated = assignments
-        .floating_ips
-        .values()
-        .filter(|floating_ip| floating_ip.dedicated);
-    let everywhere: Vec<Option<IpAddr>> = dedicated
-        .map(|floating_ip| Some(floating_ip.address.ip()))
-        .chain([None])
-        .collect();
-    let mut restricted = Vec::new();
-    for service in assignments.restricted_ports.values() {
-        let requested = [service.floating_ip.map(|address| address.ip())];
-        for config in &service.ports {
-            let (Some(protocol), Ok(port)) = (protocol_of(config.protocol), config.published_port.try_into())
-            else {
-                continue;
-            };
-            // The Engine publishes a host-mode port on all addresses of its node.
-            let addresses = match config.publish_mode() {
-                PublishMode::Host => &everywhere[..],
-                PublishMode::Ingress => &requested[..],
-            };
-            restricted.extend(addresses.iter().map(|&floating_ip| RestrictedPort {
-                protocol,
-                port,
-                floating_ip,
-                is_protected: service.is_protected,
-                audits_protection: service.audits_protection,
-            }));
-        }
-    }
-    restricted
-}
-
 /// Returns the egress rules that the DNS server applies to a workload, or `None` if the workload has no
 /// egress rules.
 pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
@@ -458,41 +420,4 @@ pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
         }
     }
     Some(egress)
-}
-
-/// Returns the label of the policy rule behind this drop reason, or `None` if no rule causes that reason.
-pub fn rule_label(reason: DropReason) -> Option<&'static str> {
-    match reason {
-        DropReason::Isolated => Some(ISOLATE_LABEL),
-        DropReason::IngressRule => Some(INGRESS_LABEL),
-        DropReason::EgressRule => Some(EGRESS_LABEL),
-        DropReason::RestrictedPort => Some(allow_list::LABEL),
-        _ => None,
-    }
-}
-
-/// Adds service names to the violation counters. Omits services that this node no longer knows.
-pub fn name_violations(
-    assignments: &Assignments,
-    counts: &BTreeMap<ViolationKey, u64>,
-) -> Vec<PolicyViolation> {
-    if counts.is_empty() {
-        return Vec::new();
-    }
-    let endpoints = assignments.endpoints.values().map(|endpoint| &endpoint.workload);
-    let workloads = endpoints
-        .chain(assignments.tasks.values().map(|task| &task.workload))
-        .flatten();
-    let names = workloads.map(|workload| (identities(workload)[0], workload.name.as_str()));
-    let names: BTreeMap<u64, &str> = names.chain([(0, "")]).collect();
-    let violations = counts.iter().filter_map(|(key, packets)| {
-        Some(PolicyViolation {
-            from: names.get(&key.client)?.to_string(),
-            to: names.get(&key.server)?.to_string(),
-            rule: rule_label(DropReason::from_number(key.reason)?)?.to_string(),
-            is_audited: key.is_audited != 0,
-            packets: *packets,
-        })
-    });
-    violations.collect()
 }

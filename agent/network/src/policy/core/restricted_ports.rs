@@ -1,0 +1,42 @@
+//! Lists the published ports whose allow lists containers must not bypass.
+
+use std::net::IpAddr;
+
+use skep_ebpf_loader::RestrictedPort;
+use skep_model::{Assignments, PublishMode};
+
+use crate::core::ports::protocol_of;
+
+pub fn list(assignments: &Assignments) -> Vec<RestrictedPort> {
+    let dedicated = assignments
+        .floating_ips
+        .values()
+        .filter(|floating_ip| floating_ip.dedicated);
+    let everywhere: Vec<Option<IpAddr>> = dedicated
+        .map(|floating_ip| Some(floating_ip.address.ip()))
+        .chain([None])
+        .collect();
+    let mut restricted = Vec::new();
+    for service in assignments.restricted_ports.values() {
+        let requested = [service.floating_ip.map(|address| address.ip())];
+        for config in &service.ports {
+            let (Some(protocol), Ok(port)) = (protocol_of(config.protocol), config.published_port.try_into())
+            else {
+                continue;
+            };
+            // The Engine publishes a host-mode port on all addresses of its node.
+            let addresses = match config.publish_mode() {
+                PublishMode::Host => &everywhere[..],
+                PublishMode::Ingress => &requested[..],
+            };
+            restricted.extend(addresses.iter().map(|&floating_ip| RestrictedPort {
+                protocol,
+                port,
+                floating_ip,
+                is_protected: service.is_protected,
+                audits_protection: service.audits_protection,
+            }));
+        }
+    }
+    restricted
+}
