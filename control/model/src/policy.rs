@@ -17,6 +17,8 @@ pub const EGRESS_LABEL: &str = "skep.network.egress";
 /// The service label that enables audit mode: violations of the service's rules are reported, but not
 /// blocked. The value is `from` or `egress` for one of the two labels, or `true` for both.
 pub const AUDIT_LABEL: &str = "skep.network.audit";
+/// The node label with the addresses at which clients reach the node. Network policy trusts these addresses.
+pub const NODE_ADDRESS_LABEL: &str = "skep.dns.address";
 /// The swarm's label that puts its default egress rules into audit mode. The rules are the swarm's
 /// [`EGRESS_LABEL`].
 pub const DEFAULT_AUDIT_LABEL: &str = "skep.network.default-audit";

@@ -18,7 +18,7 @@ use crate::state::{ClusterState, serving};
 pub const LABEL: &str = "skep.dns.zones";
 /// This node label lists the addresses at which clients reach the node. A node needs the label only if these
 /// addresses differ from its data path address.
-pub const ADDRESS_LABEL: &str = "skep.dns.address";
+pub const ADDRESS_LABEL: &str = skep_model::policy::NODE_ADDRESS_LABEL;
 /// The ports of DNS and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
 const MAX_ZONES: usize = 8;

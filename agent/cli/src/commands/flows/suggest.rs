@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use skep_ebpf_loader::is_public;
 use skep_model::api::policy::PolicyEntry;
-use skep_model::policy::AUDIT_LABEL;
+use skep_model::policy::{AUDIT_LABEL, NODE_ADDRESS_LABEL};
 use skep_model::policy_rules::{Destination, MAX_PORT_RANGES, NONE, parse_egress};
 use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL, allow_list, gateway};
 
@@ -56,7 +56,7 @@ impl Suggestions {
             _ if !to.service.is_empty() && to.task.is_empty() => return,
             _ => None,
         };
-        if flow.rule.starts_with(allow_list::LABEL) {
+        if flow.rule.starts_with(allow_list::LABEL) || flow.rule.starts_with(NODE_ADDRESS_LABEL) {
             if let Some(observed) = self.0.get_mut(&from.service) {
                 observed
                     .uncovered

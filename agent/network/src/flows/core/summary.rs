@@ -372,6 +372,7 @@ fn rule_text(
             .filter(|network| !network.ingress)
             .map_or("", |network| &network.name),
         DropReason::EgressRule => &from.service,
+        DropReason::UnconfirmedAddress => &to.node,
         _ => &to.service,
     };
     if owner.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_ebpf_loader::{DropReason, ViolationKey};
-use skep_model::policy::ISOLATE_LABEL;
+use skep_model::policy::{ISOLATE_LABEL, NODE_ADDRESS_LABEL};
 use skep_model::{Assignments, EGRESS_LABEL, INGRESS_LABEL, PolicyViolation, allow_list};
 
 use crate::policy::core::rules::identities;
@@ -15,6 +15,7 @@ pub fn rule_label(reason: DropReason) -> Option<&'static str> {
         DropReason::IngressRule => Some(INGRESS_LABEL),
         DropReason::EgressRule => Some(EGRESS_LABEL),
         DropReason::RestrictedPort => Some(allow_list::LABEL),
+        DropReason::UnconfirmedAddress => Some(NODE_ADDRESS_LABEL),
         _ => None,
     }
 }

@@ -43,12 +43,20 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
         }
         report(scratch, decision, LocalEnds::SENDER);
     }
+    if scratch.sender.policy & (POLICY_CONFINED | POLICY_CONFINED_AUDIT) != 0
+        && unconfirmed_addresses::is_dialed(scratch) != 0
+    {
+        policy_rules::load_workloads(scratch, 0);
+        let is_audited = scratch.sender.policy & POLICY_CONFINED == 0;
+        let decision = Decision::violation(DropReason::UnconfirmedAddress, is_audited);
+        if !is_audited {
+            return reject(scratch, decision, LocalEnds::SENDER);
+        }
+        report(scratch, decision, LocalEnds::SENDER);
+    }
     if scratch.sender.policy & POLICY_CONFINED != 0
         && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())
     {
-        if unconfirmed_addresses::is_dialed(scratch) != 0 {
-            return Verdict::refuse(DropReason::UnconfirmedAddress);
-        }
         // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
         skb.set_mark(CONFINED_MARK);
     }

@@ -26,6 +26,18 @@ fn a_published_port_at_an_unconfirmed_address_is_refused() {
     assert_eq!(dial(&mut lab, WEB, 443), Some(DropReason::UnconfirmedAddress));
     assert_eq!(dial(&mut lab, WEB, 22), None);
     assert_eq!(dial(&mut lab, BLOG, 443), None);
+
+    set_flags(&mut lab, WEB, Workload::CONFINED_AUDIT);
+    lab.sync();
+    let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a watch");
+    assert_eq!(dial(&mut lab, WEB, 443), None);
+    let mut audited = Vec::new();
+    watch
+        .read(|sample| audited.extend(sample.audited))
+        .expect("samples");
+    assert_eq!(audited, [DropReason::UnconfirmedAddress]);
+
+    set_flags(&mut lab, WEB, Workload::CONFINED);
     lab.tables.unconfirmed_addresses.clear();
     lab.sync();
     assert_eq!(dial(&mut lab, WEB, 443), None);
