@@ -12,7 +12,7 @@ use skep_tests::{Cluster, Node, suite, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[suite::Test<()>] = &[suite::gate(
+pub const TESTS: &[suite::Test<()>] = &[suite::slow(
     "an_agent_keeps_its_programs_through_an_upgrade",
     |()| run(),
 )];

@@ -25,7 +25,7 @@ use self::fixture::{Move, Step};
 pub fn tests() -> [Test<Fixture>; 5] {
     [
         gate("backups_restore_databases", backups::in_directory),
-        gate("replication_rolls_back_and_fails_over", replication::replication),
+        slow("replication_rolls_back_and_fails_over", replication::replication),
         gate("moves_databases_with_every_commit", plain),
         slow(
             "moves_fail_on_a_full_disk_and_the_service_keeps_running",

@@ -11,6 +11,14 @@ const SLOW: &[&str] = &[
     "test(every_task_runs_again_in_both_directions)",
     "test(only_failures_use_up_attempts)",
     "test(two_writers_never_run_in_a_thousand_random_histories)",
+    // Many ports, connections or restarts. The gate has smaller tests of the same programs.
+    "binary(ebpf) & test(/ten_thousand_ports|one_that_the_task_closed|its_task_stay_distinct/)",
+    "binary(ebpf) & test(/loses_no_packet|idle_flows_migrate/) - test(upgrade_loses_no_packet_with_clsact)",
+    "binary(ebpf) & test(/scaling_while_entry_node_changes|opened_while_tables_differ/)",
+    // Variants that mostly wait. The gate has other tests of certificates, backups and standbys.
+    "binary(acme) & test(/waits_for_all_name_servers|new_leader_resumes|failing_domain/)",
+    "binary(folders) & test(/complete_or_missing|each_recovery_point/)",
+    "test(a_real_server_stores_files_and_refuses_wrong_keys)",
     // Browsers. The gate has the dashboard's main paths.
     "test(=the_dashboard_in_a_browser)",
     "test(=applications_work_in_a_browser)",
@@ -26,8 +34,6 @@ const NOT_BASIC: &[&str] = &[
     "package(skep-failover) & test(/^simulation::/)",
     // Large sizes.
     "test(/ten_thousand|1000_nodes/)",
-    // Restarts under traffic, except one upgrade.
-    "binary(ebpf) & test(loses_no_packet) - test(an_upgrade_loses_no_packet_with_clsact)",
 ];
 
 /// Returns nextest's arguments for a selection.
