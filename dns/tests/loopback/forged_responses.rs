@@ -1,5 +1,4 @@
 //! Tests over real sockets that no address which a container has chosen is opened for it.
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

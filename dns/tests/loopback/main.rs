@@ -1,6 +1,8 @@
 //! Tests the whole DNS server over real sockets. Each address 127.0.0.x is a different client.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
+mod forged_responses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
