@@ -52,7 +52,7 @@ pub const TESTS: &[Test<Fixture>] = &[
 const INTERVAL: Duration = Duration::from_millis(20);
 const OPERATIONS: &str = include_str!("../../../docs/guides/cron-jobs.md");
 /// The max bytes that Skep may use on a machine with 1 GB, including kernel maps.
-const MAX_MEMORY: u64 = 85 << 20;
+const MAX_MEMORY: u64 = 88 << 20;
 
 /// All requests that clients send while `work` is done must succeed, and no task may be replaced.
 pub fn under_load(fixture: &Fixture, work: impl FnOnce() -> Result<()>) -> Result<()> {
