@@ -32,7 +32,7 @@ pub struct Client {
     /// for names that are not in the table.
     pub resolver: Option<ContainerResolver>,
     /// The name servers of the client's service that the node can query. They replace `resolver` for the
-    /// names in the client's egress rules. If there are none, the node's upstreams do.
+    /// names in the client's egress rules. If this list is empty, the node's upstreams answer those names.
     pub name_servers: Vec<SocketAddr>,
     /// The id of the client's service; empty for a standalone container.
     pub service_id: String,

@@ -161,7 +161,7 @@ impl Ports {
         self.ranges[0].protocols |= Self::EXCLUDED;
     }
 
-    /// The same ports without the mark of [`Self::set_excluded`].
+    /// Returns these ports without the flag that [`Self::set_excluded`] sets.
     pub const fn without_exclusion(mut self) -> Self {
         self.ranges[0].protocols &= !Self::EXCLUDED;
         self

@@ -115,7 +115,7 @@ impl RecentKinds {
     }
 }
 
-/// One round of multiplicative hashing. It runs for most packets, so it has only one multiplication.
+/// Mixes two words into `hash`. Most packets are hashed, so this function multiplies only once.
 #[inline(always)]
 fn absorb(hash: u64, high: u32, low: u32) -> u64 {
     let product = (hash ^ (u64::from(high) << 32 | u64::from(low))).wrapping_mul(0x9e37_79b9_7f4a_7c15);

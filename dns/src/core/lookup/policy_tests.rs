@@ -37,7 +37,7 @@ fn table(is_audited: bool, egress: Option<Egress>) -> Table {
     }
 }
 
-fn ask(table: &Table, name: &str, kind: QueryKind) -> Decision {
+fn run_query(table: &Table, name: &str, kind: QueryKind) -> Decision {
     let name = name.to_string();
     decide(table, CLIENT, &TableQuery::Name { name, kind }, 0)
 }
@@ -60,13 +60,16 @@ fn a_hidden_name_is_forwarded_only_if_it_has_a_dot() {
         ] {
             let violations = vec![hidden.clone()];
             assert_eq!(
-                ask(&table, name, kind),
+                run_query(&table, name, kind),
                 Decision { result, violations },
                 "{name} {kind:?}"
             );
         }
         for name in ["web", "cache", "unknown"] {
-            assert!(ask(&table, name, kind).violations.is_empty(), "{name} {kind:?}");
+            assert!(
+                run_query(&table, name, kind).violations.is_empty(),
+                "{name} {kind:?}"
+            );
         }
     }
 }
@@ -92,18 +95,22 @@ fn audit_mode_refuses_nothing_and_reports_what_enforcement_refuses() {
         ("api.example.com", 2),
     ] {
         for kind in [QueryKind::A, QueryKind::Aaaa, QueryKind::Other] {
-            let mut expected = ask(&with_rules(false), name, kind);
+            let mut expected = run_query(&with_rules(false), name, kind);
             assert_eq!(expected.violations.len(), count, "{name} {kind:?}");
             assert_eq!(
                 expected.result == LookupResult::Denied,
                 count > 0,
                 "{name} {kind:?}"
             );
-            expected.result = ask(&open, name, kind).result;
+            expected.result = run_query(&open, name, kind).result;
             for violation in &mut expected.violations {
                 violation.is_audited = true;
             }
-            assert_eq!(ask(&with_rules(true), name, kind), expected, "{name} {kind:?}");
+            assert_eq!(
+                run_query(&with_rules(true), name, kind),
+                expected,
+                "{name} {kind:?}"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What the tests share: IPv6 on the nodes, a dual-stack network, and a service with a port of each publish
-//! mode. The service runs on the first two nodes, and all clients run on the first.
+//! The fixture of the policy bypass tests: a dual-stack network, and a service with a port of each publish
+//! mode. The nodes have IPv6. The service runs on the first two nodes, and all clients run on the first.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
