@@ -128,11 +128,7 @@ async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport
 async fn firewall_facts(member: Option<&MemberInfo>, docker_runs: bool) -> anyhow::Result<firewall::Facts> {
     let saved = skep_host::io::firewall::iptables_save().await;
     let ruleset = skep_host::io::firewall::ruleset().await;
-    let nat = skep_host::io::firewall::run("iptables-save", &["-t", "nat"]).await;
-    let errors = [
-        saved.as_ref().err().or(nat.as_ref().err()),
-        ruleset.as_ref().err(),
-    ];
+    let errors = [saved.as_ref().err(), ruleset.as_ref().err()];
     Ok(firewall::Facts {
         read_errors: errors
             .into_iter()
@@ -140,7 +136,6 @@ async fn firewall_facts(member: Option<&MemberInfo>, docker_runs: bool) -> anyho
             .map(|error| format!("{error:#}"))
             .collect(),
         saved: saved.unwrap_or_default(),
-        nat: nat.unwrap_or_default().unwrap_or_default(),
         ruleset: ruleset.unwrap_or_default(),
         uplink: uplink(member).await?,
         ports: required_ports(member),

@@ -172,6 +172,10 @@ pub struct EndpointValue {
     pub vip: Address,
 }
 
+/// The packet mark (`skb->mark`) with which the node's firewall admits a packet to an alias. The packet is a
+/// reply, or is for a published port.
+pub const TRACKED_MARK: u32 = 0x736b_0074;
+
 /// The value of `HOST_ALIASES`: an endpoint's address, and its alias in the subnet of `docker_gwbridge`. The
 /// entry is stored under both addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -184,6 +188,8 @@ pub struct HostAliasValue {
     /// The host end of the endpoint's veth.
     pub ifindex: u32,
     pub bridge_address_be: u32,
+    /// The network address of the bridge's subnet.
+    pub bridge_network_be: u32,
     pub bridge_ifindex: u32,
     pub bridge_mac: [u8; 6],
     /// 1 if the endpoint has egress rules.
@@ -460,7 +466,7 @@ const _: () = assert!(size_of::<Config>() == 44);
 const _: () = assert!(size_of::<InterfaceValue>() == 124);
 const _: () = assert!(size_of::<EndpointKey>() == 20);
 const _: () = assert!(size_of::<EndpointValue>() == 40);
-const _: () = assert!(size_of::<HostAliasValue>() == 32);
+const _: () = assert!(size_of::<HostAliasValue>() == 36);
 const _: () = assert!(size_of::<NetworkValue>() == 56);
 const _: () = assert!(size_of::<PublishedValue>() == 48);
 const _: () = assert!(size_of::<TaskValue>() == 40);

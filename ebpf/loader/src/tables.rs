@@ -133,6 +133,16 @@ pub struct GwbridgeEntry {
     pub aliases: BTreeMap<Ipv4Addr, Ipv4Addr>,
 }
 
+impl GwbridgeEntry {
+    /// The alias of the local endpoint with this address. IPv6 addresses have none.
+    pub fn alias(&self, address: IpAddr) -> Option<Ipv4Addr> {
+        match address {
+            IpAddr::V4(address) => self.aliases.get(&address).copied(),
+            IpAddr::V6(_) => None,
+        }
+    }
+}
+
 /// An endpoint whose container acts as a router for other networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouterEntry {

@@ -81,8 +81,8 @@ const FAULTS: &[(&str, &str, &str)] = &[
     ),
     (
         "docker-user",
-        "iptables -I DOCKER-USER -i docker_gwbridge -p tcp --dport 5432 -j DROP",
-        "iptables -D DOCKER-USER -i docker_gwbridge -p tcp --dport 5432 -j DROP",
+        "iptables -I DOCKER-USER -o docker_gwbridge -p tcp --dport 5432 -j DROP",
+        "iptables -D DOCKER-USER -o docker_gwbridge -p tcp --dport 5432 -j DROP",
     ),
 ];
 

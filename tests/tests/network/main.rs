@@ -330,16 +330,22 @@ fn traffic_passes_firewall_without_dockers_chain(fixture: &Fixture) -> Result<()
     fixture.run("app", "10.0.1.10", "first")?;
     let ping = || inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1");
     let deny = "FORWARD -d 203.0.113.1 -j REJECT";
-    fixture.sh(&format!("iptables -D FORWARD -j DOCKER-USER; iptables -A {deny}"))?;
+    let dockers_rules = fixture.sh("iptables -S FORWARD | grep -i '^-A.*docker' | grep -v skep")?;
+    let change_dockers_rules = |command: &str| {
+        let mut rules = dockers_rules.lines().rev();
+        rules.try_for_each(|rule| fixture.sh(&rule.replacen("-A", command, 1)).map(drop))
+    };
+    change_dockers_rules("iptables -D")?;
+    fixture.sh(&format!("iptables -A {deny}"))?;
     until("our rules after the administrator's", DEFAULT_TIMEOUT, || {
-        let last = fixture.sh("iptables -S FORWARD | tail -n 2")?;
-        Ok((last.matches("skep+").count() == 2).then_some(()))
+        let last = fixture.sh("iptables -S FORWARD | tail -n 3")?;
+        Ok((last.matches("--comment skep ").count() == 3).then_some(()))
     })?;
     ensure!(!ping()?.success(), "the administrator's rule does not apply");
     fixture.sh(&format!("iptables -D {deny}"))?;
     ping()?.ok()?;
     // Docker is back.
-    fixture.sh("iptables -I FORWARD -j DOCKER-USER")?;
+    change_dockers_rules("iptables -I")?;
     ping()?.ok()?;
     fixture.node().docker_ok(&["rm", "-f", "first"])?;
     Ok(())

@@ -122,16 +122,8 @@ impl<'a> Side<'a> {
         let host_port = "--endpoint-mode dnsrr --publish mode=host,published=8081,target=80";
         let (task, near) = start("near", 1, host_port)?;
         let (_, far) = start("far", 2, far_port)?;
-        let subnet = match is_skep {
-            true => OVERLAY_SUBNET.to_string(),
-            false => node.docker_ok(&[
-                "network",
-                "inspect",
-                "--format",
-                "{{(index .IPAM.Config 0).Subnet}}",
-                "docker_gwbridge",
-            ])?,
-        };
+        let format = "{{(index .IPAM.Config 0).Subnet}}";
+        let subnet = node.docker_ok(&["network", "inspect", "--format", format, "docker_gwbridge"])?;
         Ok(Self {
             cluster,
             is_skep,

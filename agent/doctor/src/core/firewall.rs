@@ -5,6 +5,7 @@
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
+use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
 use skep_network::firewall::core::gwbridge_rules;
@@ -27,8 +28,6 @@ pub struct Facts {
     /// The output of `iptables-save`, first for the iptables variant in use (legacy or nft). The other
     /// variant's output follows if it has rules.
     pub saved: Vec<String>,
-    /// The output of `iptables-save -t nat`.
-    pub nat: String,
     /// What `nft --json list ruleset` prints.
     pub ruleset: Value,
     /// The interface that faces the other nodes.
@@ -159,13 +158,18 @@ fn blocking_rule(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)>
 }
 
 fn check_forwarding(facts: &Facts) -> Option<Finding> {
-    let packet = Packet {
-        protocol: "tcp",
-        port: 443,
-        from: HOST_NAME,
-        to: Some(&facts.uplink),
+    let blocking = |from| {
+        let packet = Packet {
+            protocol: "tcp",
+            port: 443,
+            from,
+            to: Some(&facts.uplink),
+        };
+        blocking_rule(facts, &packet)
     };
-    let (name, rule) = blocking_rule(facts, &packet)?;
+    // The bridge may not exist yet. Docker puts it into a zone of firewalld when it creates the bridge.
+    let from_bridge = blocking(GATEWAY_BRIDGE).filter(|(name, _)| name != FIREWALLD);
+    let (name, rule) = from_bridge.or_else(|| blocking(HOST_NAME))?;
     let text = format!("the firewall blocks outbound traffic from containers on overlay networks: {rule}");
     let remedy = match name.as_str() {
         "iptables" => {
@@ -173,7 +177,7 @@ fn check_forwarding(facts: &Facts) -> Option<Finding> {
         }
         FIREWALLD => TRUST_INTERFACES_COMMAND.to_string(),
         table => format!(
-            "add to table {table}: iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
+            "add to table {table}: iifname \"{GATEWAY_BRIDGE}\" accept; iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
         ),
     };
     Some(Finding::error("firewall-forward", text, remedy))
@@ -198,13 +202,13 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("firewall-dns", text, remedy))
 }
 
-/// Warns about `DOCKER-USER` and SNAT rules that match less than in Swarm. In the routing mesh, the chain
-/// sees only the first packet of a TCP connection. All other packets of tasks pass Skep's own interfaces.
+/// Warns about `DOCKER-USER` rules that match less than in Swarm. In the routing mesh, the chain
+/// sees only the first packet of a TCP connection. Packets to host ports leave through `skep0`.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
     const NEED_WHOLE_CONNECTIONS: [&str; 3] = ["-m connlimit ", "-m connbytes ", "-m string "];
     let saved = facts.saved.iter();
     let rules = saved.flat_map(|saved| iptables::chain_rules(saved, DOCKER_USER));
-    let mut found = gwbridge_rules::find_unadapted(&facts.saved, &facts.nat);
+    let mut found = gwbridge_rules::find(&facts.saved);
     found.extend(rules.filter(|rule| NEED_WHOLE_CONNECTIONS.iter().any(|name| rule.contains(*name))));
     if found.is_empty() {
         return None;
@@ -213,7 +217,7 @@ fn check_docker_user(facts: &Facts) -> Option<Finding> {
         "these iptables rules match fewer packets than in Swarm: {}",
         found.join("; ")
     );
-    let remedy = "where a rule names docker_gwbridge or its subnet, add one that names skep+ or the overlay's subnet. Rules that count or read connections apply only to ports with mode=host";
+    let remedy = "where a rule has -o docker_gwbridge, add one with -o skep0. Rules that count or read connections apply only to ports with mode=host";
     Some(Finding::warning("docker-user", text, remedy))
 }
 
@@ -237,7 +241,6 @@ mod tests {
         Facts {
             read_errors: Vec::new(),
             saved: vec![saved.to_string()],
-            nat: "-A POSTROUTING -s 172.18.0.0/16 ! -o docker_gwbridge -j MASQUERADE".to_string(),
             ruleset,
             uplink: "eth0".to_string(),
             ports: vec![("tcp", 2377), ("udp", 4789), ("udp", 7946)],
@@ -390,10 +393,10 @@ mod tests {
         };
         assert_eq!(named(&["-i eth0 -p tcp -m tcp --dport 5432 -j DROP"]), None);
         let limit = "-p tcp -m connlimit --connlimit-above 2 -j REJECT";
-        let bridge = "-i docker_gwbridge -j DROP";
-        for rule in [limit, bridge, "-s 172.16.0.0/12 -d 169.254.169.254/32 -j REJECT"] {
+        let bridge = "-o docker_gwbridge -j DROP";
+        for rule in [limit, bridge] {
             assert!(named(&[rule]).is_some_and(|text| text.ends_with(rule)), "{rule}");
         }
-        assert_eq!(named(&[bridge, "-i skep+ -j DROP"]), None);
+        assert_eq!(named(&[bridge, "-o skep0 -j DROP"]), None);
     }
 }

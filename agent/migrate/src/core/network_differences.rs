@@ -101,10 +101,9 @@ fn setting_tokens(container: &ContainerSpec) -> Vec<String> {
 }
 
 fn host_differences(host: &HostRules) -> Vec<String> {
-    let subnets = gwbridge_subnets(&host.v4.routes);
-    let mut notes: Vec<String> = gwbridge_rules::find(&host.v4.filters, &host.nat, &subnets)
+    let mut notes: Vec<String> = gwbridge_rules::find(&host.v4.filters)
         .into_iter()
-        .map(|rule| format!("tasks will use interfaces skep+ and overlay addresses instead of {GATEWAY_BRIDGE}, so adapt this rule: {rule}"))
+        .map(|rule| format!("packets to tasks will leave through skep0 instead of {GATEWAY_BRIDGE}, so add a copy of this rule with -o skep0: {rule}"))
         .collect();
     for flag in ["--dns", "--dns-search", "--dns-opt", "--host-gateway-ip"] {
         if host.dockerd_flags.contains(flag) {
@@ -161,21 +160,14 @@ mod tests {
     #[test]
     fn host_settings_that_stop_working_are_named() {
         let mut host = HostRules::default();
-        host.v4.routes = "172.18.0.0/16 dev docker_gwbridge proto kernel".into();
         host.v6.routes = "fe80::/64 dev docker_gwbridge proto kernel".into();
-        host.v4.filters = vec!["-A DOCKER-USER -s 172.16.0.0/12 -j RETURN".into()];
+        host.v4.filters = vec!["-A DOCKER-USER -s 172.16.0.0/12 -i docker_gwbridge -j DROP".into()];
         assert!(host_differences(&host).is_empty());
-        host.v4.filters.push("-A DOCKER-USER -i eth0 -j DROP".into());
-        assert_eq!(host_differences(&host).len(), 1);
         host.v4
             .filters
-            .push("-A DOCKER-USER ! -i docker_gwbridge -j DROP".into());
-        host.v4
-            .filters
-            .push("-A DOCKER-USER -d 169.254.169.254/32 -i docker_gwbridge -j DROP".into());
-        host.nat = "-A POSTROUTING -s 172.18.0.0/16 -j SNAT --to-source 192.0.2.7".into();
+            .push("-A DOCKER-USER -o docker_gwbridge -j DROP".into());
         host.v6.routes += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
         host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
-        assert_eq!(host_differences(&host).len(), 6);
+        assert_eq!(host_differences(&host).len(), 3);
     }
 }

@@ -1,5 +1,6 @@
 //! Builds the text of the rules, and recognizes the events that report their removal.
 
+pub(crate) mod alias_chains;
 pub(crate) mod bans;
 pub(crate) mod confined_host_ports;
 pub(crate) mod conntrack;

@@ -122,6 +122,7 @@ fn host_aliases(tables: &Tables, networks: &BTreeMap<u32, NetworkValue>) -> BTre
             alias_be: network_order(*bridge.aliases.get(&endpoint_ip)?),
             gateway_be: networks.get(&endpoint.vni)?.gateway.to_v4()?,
             bridge_address_be: network_order(bridge.address.addr()),
+            bridge_network_be: network_order(bridge.address.network()),
             bridge_ifindex: bridge.ifindex,
             bridge_mac: bridge.mac,
             has_egress_rules: 0,

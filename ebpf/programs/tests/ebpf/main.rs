@@ -17,6 +17,7 @@ mod flow_monitor;
 mod flow_table_pressure;
 mod forged_packets;
 mod fuzz;
+mod gwbridge;
 mod host_sockets;
 mod ipv6;
 mod lab;

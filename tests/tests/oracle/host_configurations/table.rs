@@ -54,8 +54,7 @@ impl Probe {
 
 pub struct Row {
     pub name: &'static str,
-    /// A shell script for the first node. `$SUBNET` is the source of the tasks' outgoing packets: the subnet
-    /// of `docker_gwbridge` in Swarm, and that of the overlay network in Skep.
+    /// A shell script for the first node. `$SUBNET` is the subnet of `docker_gwbridge`.
     pub apply: &'static str,
     /// The script that undoes `apply`.
     pub undo: &'static str,
@@ -153,14 +152,23 @@ pub const ROWS: &[Row] = &[
         name: "a rule names docker_gwbridge",
         apply: "iptables -A DOCKER-USER -i docker_gwbridge -d 169.254.169.254 -j REJECT",
         expected: &[(TaskToMetadata, Refused)],
-        differences: &[(TaskToMetadata, SeenAs("192.168.50.1"))],
         ..ROW
     },
     Row {
         name: "a rule names the subnets of Docker's bridges",
         apply: "iptables -A DOCKER-USER -s 172.16.0.0/12 -d 169.254.169.254 -j REJECT",
         expected: &[(TaskToMetadata, Refused)],
-        differences: &[(TaskToMetadata, SeenAs("192.168.50.1"))],
+        ..ROW
+    },
+    Row {
+        name: "rules name all of Docker's interfaces, and the subnet behind host ports",
+        apply: "iptables -A DOCKER-USER -i docker+ -d 169.254.169.254 -j REJECT
+                iptables -A DOCKER-USER -s 203.0.113.1 -d $SUBNET -j REJECT",
+        expected: &[
+            (TaskToMetadata, Refused),
+            (InternetToHostPort, Refused),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+        ],
         ..ROW
     },
     Row {
@@ -279,6 +287,16 @@ pub const ROWS: &[Row] = &[
                 ip rule add pref 5270 lookup 52; ip -6 rule add pref 5270 lookup 52",
         undo: "ip rule del pref 5200; ip rule del pref 5270; ip -6 rule del pref 5270",
         expected: THROUGH_VPN,
+        ..ROW
+    },
+    Row {
+        name: "only the subnet of docker_gwbridge uses the VPN",
+        apply: "ip rule add pref 5270 from $SUBNET lookup 52",
+        undo: "ip rule del pref 5270",
+        expected: &[
+            (TaskToInternet, SeenAs("100.64.0.1")),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+        ],
         ..ROW
     },
     Row {

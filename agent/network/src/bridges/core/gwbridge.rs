@@ -105,7 +105,7 @@ pub fn missing_aliases(
     Some(Problem::warning(
         "network-problem",
         format!(
-            "{GWBRIDGE} {cause}: some containers do not reach this host at their gateway, and IPv6 clients do not reach their ports"
+            "{GWBRIDGE} {cause}: firewall rules that name it or its subnet miss some containers, these do not reach this host at their gateway, and IPv6 clients do not reach their ports"
         ),
         "remove the network docker_gwbridge if it exists, then run: docker network create -o com.docker.network.bridge.name=docker_gwbridge docker_gwbridge",
     ))

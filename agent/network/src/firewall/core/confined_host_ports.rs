@@ -12,10 +12,9 @@ use std::net::IpAddr;
 use skep_ebpf_loader::{CONFINED_MARK, Tables};
 use skep_model::{Assignments, PublishMode, TaskAssignment, address_ports, predefined_name};
 
-use crate::core::constants::RESOLVER;
-use crate::core::nft_syntax::{accept_rules, address_matches, family, nft_set, port_matches};
+use crate::core::nft_syntax::{address_matches, nft_set, port_matches};
 use crate::core::ports::{Port, PortRecord, ports_in_mode};
-use crate::firewall::core::ruleset::{FirewallInputs, TO_HOST, confined_source, is_confined, port_rules};
+use crate::firewall::core::ruleset::{FirewallInputs, TO_HOST, confined_source, is_confined};
 use crate::links::core::interfaces::ENDPOINT_GROUP;
 
 /// The TTL or hop limit with which a confined container's packets leave for another node. Common operating
@@ -47,7 +46,6 @@ pub fn chains(inputs: &FirewallInputs<'_>, assignments: &Assignments, tables: &T
     let ports = host_ports(inputs, assignments);
     if !ports.is_empty() {
         text += &remote_clients_chain(tables);
-        text += &dnat_chains(inputs);
         text += &proxy_chain(&ports);
     }
     text
@@ -94,36 +92,6 @@ fn remote_clients_chain(tables: &Tables) -> String {
     )
 }
 
-/// Returns the chains that send a confined container's connections to the server's own address. Other local
-/// clients are sent to its alias, but the data plane accepts only the host's addresses as sources there.
-fn dnat_chains(inputs: &FirewallInputs<'_>) -> String {
-    let dedicated = Vec::from_iter(inputs.dedicated.iter().map(|entry| IpAddr::V4(entry.address)));
-    let dedicated = accept_rules("", "daddr", &dedicated);
-    // A marked packet from `docker_gwbridge` is for the host, also if it is addressed to a network's gateway.
-    let from_alias = inputs.gwbridge.map(|bridge| format!("iif {}", bridge.ifindex));
-    let to_public = inputs
-        .public_address
-        .map(|public| format!("{} daddr {public}", family(public)));
-    let mut to_host = String::new();
-    for condition in [from_alias, to_public, Some(TO_HOST.to_string())]
-        .into_iter()
-        .flatten()
-    {
-        to_host += &format!("\t\t{condition} goto skep_confined_ports\n");
-    }
-    let ports = port_rules(inputs, "", |local| local.address);
-    format!(
-        "\tchain skep_confined_ports {{
-{ports}\t}}
-\tchain skep_confined_clients {{
-\t\ttype nat hook prerouting priority dstnat - 4; policy accept;
-\t\tmeta mark != {CONFINED_MARK:#x} accept
-\t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
-{dedicated}{to_host}\t}}
-"
-    )
-}
-
 /// Returns the chain that refuses the connections which the firewall has not forwarded. Docker's proxy or
 /// Skep's IPv6 proxy would pass them on from a bridge's address.
 fn proxy_chain(ports: &BTreeSet<Port>) -> String {
@@ -140,8 +108,6 @@ fn proxy_chain(ports: &BTreeSet<Port>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use skep_model::{NetworkAttachment, PortConfig};
 
     use super::*;
@@ -160,18 +126,8 @@ mod tests {
             }],
             ..TaskAssignment::default()
         };
-        let inputs = FirewallInputs {
-            ports: &BTreeSet::new(),
-            dedicated: Vec::new(),
-            locals: Vec::new(),
-            gwbridge: None,
-            open_bridges: BTreeSet::new(),
-            node_address: Ipv4Addr::new(192, 0, 2, 1),
-            node_index: 1,
-            data_path_port: 4789,
-            public_address: None,
-            extra_chains: String::new(),
-        };
+        let ports = BTreeSet::new();
+        let inputs = FirewallInputs::with_ports(&ports);
         let tables = Tables {
             node_addresses: [IpAddr::from([192, 0, 2, 2])].into(),
             ..Tables::default()

@@ -1,130 +1,54 @@
-//! Finds the administrator's iptables rules that name `docker_gwbridge` or its subnet. They match the
-//! outgoing connections of Swarm's tasks, but not those of Skep's. `skep migrate plan` and `skep doctor` list
-//! them.
+//! Finds the administrator's rules in `DOCKER-USER` that name `docker_gwbridge` as the output interface.
+//! Packets to Swarm's tasks leave through that bridge, but packets to Skep's leave through `skep0`.
+//! `skep migrate plan` and `skep doctor` list the rules.
 
-use std::net::Ipv4Addr;
-
-use ipnet::{IpNet, Ipv4Net};
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 
-use crate::links::core::interfaces::NAME_PREFIX;
+use crate::links::core::interfaces::HOST_NAME;
 
-/// The pool from which overlay networks get their subnets by default.
-const OVERLAY_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8);
-
-/// Returns such rules in `DOCKER-USER`, and such SNAT rules. `filters` and `nat` are the output of
-/// `iptables-save` for these tables. `subnets` are those of the bridge.
-pub fn find<'a>(filters: &'a [String], nat: &'a str, subnets: &[IpNet]) -> Vec<&'a str> {
-    let mut rules = relevant_rules(filters, nat);
-    rules.retain(|rule| names_gwbridge(rule, subnets));
-    rules
-}
-
-/// Like [`find`], but omits the rules that the administrator has adapted. That is the case if any rule names
-/// Skep's interfaces, or if the same rule exists for overlay addresses.
-pub fn find_unadapted<'a>(filters: &'a [String], nat: &'a str) -> Vec<&'a str> {
-    let all = relevant_rules(filters, nat);
-    let interfaces = format!(" {NAME_PREFIX}+ ");
-    if all.iter().any(|rule| rule.contains(&interfaces)) {
-        return Vec::new();
-    }
-    let mut rules = find(filters, nat, &masqueraded_subnets(nat));
-    rules.retain(|rule| !all.iter().any(|other| is_same_for_overlays(rule, other)));
-    rules
-}
-
-fn relevant_rules<'a>(filters: &'a [String], nat: &'a str) -> Vec<&'a str> {
+/// Returns such rules, given the output of `iptables-save -t filter`. Returns none if the administrator has
+/// adapted the chain, which is the case if a rule names Skep's interface.
+pub fn find(filters: &[String]) -> Vec<&str> {
     let lines = filters.iter().flat_map(|saved| saved.lines());
     let mut rules = Vec::from_iter(lines.filter(|rule| rule.starts_with("-A DOCKER-USER ")));
     // An exception matters only if another rule may block.
-    if rules
+    let may_block = rules
         .iter()
-        .all(|rule| rule.ends_with("-j ACCEPT") || rule.ends_with("-j RETURN"))
-    {
-        rules.clear();
-    }
-    let is_snat = |rule: &&str| rule.starts_with("-A POSTROUTING ") && rule.contains("-j SNAT");
-    rules.extend(nat.lines().filter(is_snat));
+        .any(|rule| !rule.ends_with("-j ACCEPT") && !rule.ends_with("-j RETURN"));
+    let is_adapted = rules.iter().any(|rule| names_output(rule, HOST_NAME));
+    rules.retain(|rule| may_block && !is_adapted && names_output(rule, GATEWAY_BRIDGE));
     rules
 }
 
-/// Reads the bridge's subnets from the rules with which Docker masquerades them.
-fn masqueraded_subnets(nat: &str) -> Vec<IpNet> {
-    let subnet = |rule: &str| match rule.split(' ').collect::<Vec<_>>()[..] {
-        ["-A", "POSTROUTING", "-s", subnet, "!", "-o", GATEWAY_BRIDGE, ..] => subnet.parse::<IpNet>().ok(),
-        _ => None,
-    };
-    nat.lines().filter_map(subnet).collect()
-}
-
-/// Whether `other` differs from `rule` only in one network, which is part of [`OVERLAY_POOL`].
-fn is_same_for_overlays(rule: &str, other: &str) -> bool {
-    let pairs = rule.split(' ').zip(other.split(' '));
-    match pairs
-        .filter(|(first, second)| first != second)
-        .collect::<Vec<_>>()[..]
-    {
-        [(_, word)] => word
-            .parse::<Ipv4Net>()
-            .is_ok_and(|network| OVERLAY_POOL.contains(&network)),
-        _ => false,
-    }
-}
-
-/// Whether the rule selects packets by `docker_gwbridge` or by its addresses.
-fn names_gwbridge(rule: &str, subnets: &[IpNet]) -> bool {
-    let words: Vec<&str> = rule.split_whitespace().collect();
-    words.windows(2).any(|words| match *words {
-        ["-i" | "-o", interface] => match interface.strip_suffix('+') {
-            Some(prefix) => !prefix.is_empty() && GATEWAY_BRIDGE.starts_with(prefix),
-            None => interface == GATEWAY_BRIDGE,
-        },
-        ["-s" | "-d", network] => network.parse().is_ok_and(|network: IpNet| {
-            subnets
-                .iter()
-                .any(|subnet| subnet.contains(&network) || network.contains(subnet))
-        }),
-        _ => false,
-    })
+/// Whether the rule selects packets by this output interface.
+fn names_output(rule: &str, interface: &str) -> bool {
+    let mut words = rule.split_whitespace().skip_while(|word| *word != "-o");
+    words
+        .nth(1)
+        .is_some_and(|pattern| match pattern.strip_suffix('+') {
+            Some(prefix) => !prefix.is_empty() && interface.starts_with(prefix),
+            None => pattern == interface,
+        })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const NAT: &str = "-A POSTROUTING -s 172.18.0.0/16 ! -o docker_gwbridge -j MASQUERADE";
-    const METADATA: &str = "-A DOCKER-USER -s 172.16.0.0/12 -d 169.254.169.254/32 -j REJECT";
-
-    fn unadapted(rules: &[&str], nat: &str) -> String {
-        find_unadapted(&[rules.join("\n")], nat).join("\n")
-    }
-
     #[test]
-    fn rules_for_the_bridges_subnet_are_found() {
-        assert_eq!(unadapted(&[METADATA], NAT), METADATA);
-        assert_eq!(unadapted(&[METADATA], &NAT.replace("172.18.", "192.168.")), "");
-        let snat = "-A POSTROUTING -s 172.18.0.0/16 -j SNAT --to-source 192.0.2.7";
-        assert_eq!(unadapted(&[], &format!("{snat}\n{NAT}")), snat);
-    }
-
-    #[test]
-    fn wildcards_that_cover_the_bridge_are_found() {
-        let rule = "-A DOCKER-USER -d 169.254.169.254/32 -i docker+ -j DROP";
-        assert_eq!(unadapted(&[rule], NAT), rule);
-        assert_eq!(unadapted(&[rule.replace("docker+", "br-+").as_str()], NAT), "");
-    }
-
-    #[test]
-    fn adapted_rules_are_omitted() {
-        let with_source = |network: &str| {
-            let other = METADATA.replace("172.16.0.0/12", network);
-            unadapted(&[METADATA, other.as_str()], NAT)
-        };
-        assert_eq!(with_source("10.0.0.0/8"), "");
-        assert_eq!(with_source("192.168.0.0/16"), METADATA);
-        assert_eq!(
-            unadapted(&[METADATA, "-A DOCKER-USER -i skep+ -j REJECT"], NAT),
-            ""
-        );
+    fn only_unadapted_rules_for_the_output_interface_are_found() {
+        let cases: &[(&[&str], usize)] = &[
+            (&["-i eth0 -o docker_gwbridge -j DROP"], 1),
+            (&["-o docker+ -j DROP"], 1),
+            (&["-o br-+ -j DROP"], 0),
+            (&["-i docker_gwbridge -j DROP", "-s 172.16.0.0/12 -j DROP"], 0),
+            (&["-o docker_gwbridge -j RETURN"], 0),
+            (&["-o docker_gwbridge -j RETURN", "-j DROP"], 1),
+            (&["-o docker_gwbridge -j DROP", "-o skep+ -j DROP"], 0),
+        ];
+        for (rules, count) in cases {
+            let saved = Vec::from_iter(rules.iter().map(|rule| format!("-A DOCKER-USER {rule}")));
+            assert_eq!(find(&saved).len(), *count, "{rules:?}");
+        }
     }
 }

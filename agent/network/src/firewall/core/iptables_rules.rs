@@ -4,6 +4,8 @@
 //! The rules for forwarded packets override only the host's default, never a rule of the administrator. So
 //! they are not in DOCKER-USER, where every appended rule would come after them.
 
+use skep_model::GWBRIDGE;
+
 use crate::core::constants::RESOLVER;
 use crate::links::core::interfaces::{HOST_NAME, NAME_PREFIX};
 use crate::port_forwarding::core::host::MARK_ACCEPTED;
@@ -41,6 +43,8 @@ impl Chain {
                     &format!("-o {NAME_PREFIX}+ -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"),
                     COMMENT,
                 ),
+                // Docker's own rules keep the containers on the bridge apart.
+                accept_rule(&format!("-i {GWBRIDGE} ! -o {GWBRIDGE}"), COMMENT),
             ],
             // Lets containers reach their node's DNS and metrics.
             Chain::Input => vec![accept_rule(&format!("-i {NAME_PREFIX}+ -d {RESOLVER}"), COMMENT)],
@@ -224,7 +228,7 @@ mod tests {
         }
     }
 
-    /// Plans for a chain with the policy DROP. `own` stands for Skep's two rules.
+    /// Plans for a chain with the policy DROP. `own` stands for Skep's rules.
     fn plan(rules: &[&str]) -> ForwardChange {
         let own = Vec::from_iter(Chain::Forward.rules().iter().map(|rule| rule.join(" ")));
         let rules = rules.iter().flat_map(|rule| match *rule {

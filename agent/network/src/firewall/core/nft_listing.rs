@@ -8,6 +8,7 @@
 //! condition.
 
 use serde_json::Value;
+use skep_model::GWBRIDGE;
 
 use crate::firewall::core::docker_user::{accept_rule, jump_rule};
 use crate::firewall::core::iptables_rules::{Chain, forwarded_rule};
@@ -84,6 +85,7 @@ impl<'a> Rule<'a> {
         match (self.matches.as_slice(), self.extensions.as_slice(), self.target?) {
             (&[["iifname", "==", name]], &[_], "ACCEPT") if is_skep(name) => forward.next(),
             (&[["oifname", "==", name]], &[_, _], "ACCEPT") if is_skep(name) => forward.nth(1),
+            (&[["iifname", "==", GWBRIDGE], ["oifname", "!=", GWBRIDGE]], &[_], "ACCEPT") => forward.nth(2),
             (&[["oifname", "!=", HOST_NAME], ["daddr", "==", address]], &[_, _], "ACCEPT") => {
                 address.parse().ok().map(accept_rule)
             }
@@ -129,6 +131,13 @@ mod tests {
         match name {
             "netbird" => json!([meta("oifname", "==", "wt0"), state, counter, accept]),
             "from" => json!([meta("iifname", "==", "skep*"), comment, counter, accept]),
+            "bridge" => json!([
+                meta("iifname", "==", GWBRIDGE),
+                meta("oifname", "!=", GWBRIDGE),
+                comment,
+                counter,
+                accept
+            ]),
             "to" => json!([
                 meta("oifname", "==", "skep*"),
                 conntrack,
@@ -168,17 +177,17 @@ mod tests {
         assert_eq!(first_filter(&forward), Some(Chain::DockerUser));
         assert_eq!(plan_forward(&forward), ForwardChange::InsertAt(4));
         assert_eq!(plan_accept(&forward, true, ADDRESS).missing[0].0, 3);
-        let too_late = listed(Chain::Forward, "netbird reject from to");
+        let too_late = listed(Chain::Forward, "netbird reject from to bridge");
         assert_eq!(plan_forward(&too_late), ForwardChange::InsertAt(2));
     }
 
     #[test]
     fn own_rules_are_recognized() {
         for rules in [
-            "netbird DOCKER-USER mesh DOCKER-FORWARD from to reject",
-            "jump mesh netbird drop to from",
+            "netbird DOCKER-USER mesh DOCKER-FORWARD from to bridge reject",
+            "jump mesh netbird drop bridge to from",
             // The first rule is the administrator's.
-            "from netbird DOCKER-USER mesh DOCKER-FORWARD from to",
+            "from netbird DOCKER-USER mesh DOCKER-FORWARD from to bridge",
         ] {
             let forward = listed(Chain::Forward, rules);
             assert_eq!(plan_forward(&forward), ForwardChange::Keep, "{forward}");

@@ -11,11 +11,11 @@ use skep_ebpf_loader::{
     UNFILTERED_MARK, placeholders, published,
 };
 
-use crate::bridges::core::gwbridge::first_alias;
 use crate::core::constants::{DNS_PORT, MESH_ADDRESS, RESOLVER};
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::nft_syntax::{nft_set, port_matches, port_set};
 use crate::core::ports::{Port, PortRecord, protocol_name, ranges};
+use crate::firewall::core::alias_chains::{self, from_aliases};
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
 /// The name of Skep's nftables table, which is in the family `inet`.
@@ -88,10 +88,8 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 ///   never reach these rules, because the uplink's program takes their packets first. When one of the node's
 ///   own processes connects, an eBPF socket program redirects it to the mesh address. For these processes,
 ///   the rules only replace a loopback source address. Older UDP sockets need [`connected_udp_chain`].
-/// - The host and its overlay containers reach a `docker run -p` port at the container's alias
-///   (`bridges/core/gwbridge.rs`), because the data plane uses the alias as the source of all replies to the
-///   host. These connections get the address of `docker_gwbridge` as their source. Outside clients keep their
-///   address.
+/// - A `docker run -p` port is translated to the container's alias (`alias_chains.rs`). Only clients on
+///   Docker's bridges are sent to the container's own address.
 /// - Packets to a container's default gateway are translated to the address of `docker_gwbridge`.
 /// - Containers reach Docker's bridge networks only through published ports.
 /// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries
@@ -111,16 +109,29 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let placeholders = placeholder_range();
     let to_containers = port_rules(inputs, TO_HOST, |local| local.address);
     let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
-    let gwbridge = inputs
-        .gwbridge
-        .map(|bridge| gwbridge_chains(inputs, bridge))
-        .unwrap_or_default();
     // nft has no empty sets, and no interface has the index 0.
     let open = nft_set([0].iter().chain(&inputs.open_bridges));
-    let bridge_clients = inputs
-        .gwbridge
-        .map(|bridge| bridge_client_rule(bridge, &open))
-        .unwrap_or_default();
+    let gwbridge = inputs.gwbridge.map_or_else(String::new, |bridge| {
+        let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
+        alias_chains::chains(bridge, inputs.node_address, &ports)
+    });
+    let bridge_clients = inputs.gwbridge.map_or_else(String::new, |bridge| {
+        alias_chains::bridge_client_rule(bridge, &open)
+    });
+    // The packets of a container that has no alias, and all IPv6 packets, arrive on the container's veth.
+    let mut containers = vec![format!("iifgroup {ENDPOINT_GROUP}")];
+    containers.extend(inputs.gwbridge.map(from_aliases));
+    let from_containers = |rule: &str| -> String {
+        let rules = containers.iter().map(|source| format!("\t\t{source} {rule}\n"));
+        rules.collect()
+    };
+    let container_clients = from_containers("goto skep_host_ports");
+    let masquerade = from_containers(&format!(
+        "oifgroup != {ENDPOINT_GROUP} oifname != \"{HOST_NAME}\" masquerade"
+    ));
+    let to_bridges = from_containers(&format!(
+        "meta oifkind \"bridge\" oif != {open} goto skep_to_bridge"
+    ));
     let node = inputs.node_address;
     let group = ENDPOINT_GROUP;
     let data_path_port = inputs.data_path_port;
@@ -150,16 +161,19 @@ table inet {TABLE} {{
 \t\ttype filter hook output priority raw; policy accept;
 \t\tudp dport {data_path_port} notrack
 \t}}
-{extra_chains}{hairpin}{confined}\tchain skep_local_clients {{
+{extra_chains}{hairpin}{confined}\tchain skep_host_ports {{
 {to_aliases}\t}}
+\tchain skep_host_ports_direct {{
+{to_containers}\t}}
 {connected_udp}{gwbridge}\tchain skep_prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
 \t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
-{to_mesh}\t\tiifgroup {group} goto skep_local_clients
-{to_containers}\t}}
+{to_mesh}{container_clients}\t\tmeta iifkind \"bridge\" iif != {open} goto skep_host_ports_direct
+\t\tgoto skep_host_ports
+\t}}
 \tchain skep_output {{
 \t\ttype nat hook output priority -100; policy accept;
-\t\tip daddr != {RESOLVER} goto skep_local_clients
+\t\tip daddr != {RESOLVER} goto skep_host_ports
 \t}}
 \tchain skep_snat {{
 \t\t# Runs before Docker masquerades the subnets of its bridges.
@@ -172,8 +186,7 @@ table inet {TABLE} {{
 \tchain skep_postrouting {{
 \t\t# Runs after the administrator's SNAT rules, because the first translation wins.
 \t\ttype nat hook postrouting priority srcnat + 100; policy accept;
-\t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" masquerade
-\t}}
+{masquerade}\t}}
 \tchain skep_to_bridge {{
 \t\tct status dnat accept
 \t\tcounter drop
@@ -182,8 +195,7 @@ table inet {TABLE} {{
 \t\ttype filter hook forward priority filter; policy accept;
 \t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
 \t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
-\t\tiifgroup {group} meta oifkind \"bridge\" oif != {open} goto skep_to_bridge
-\t}}
+{to_bridges}\t}}
 \tchain skep_drop_snat_vxlan {{
 \t\ttype filter hook postrouting priority srcnat + 1; policy accept;
 \t\tudp dport {data_path_port} ct status snat counter drop
@@ -250,14 +262,13 @@ pub fn is_confined() -> String {
 fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
     let is_confined = is_confined();
     let source = confined_source(inputs.node_index);
-    let placeholders = placeholder_range();
     let refusals: String = port_matches(inputs.ports)
         .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
         .collect();
     format!(
         "\tchain skep_confined_source {{
 \t\ttype nat hook postrouting priority srcnat - 3; policy accept;
-\t\t{is_confined} oifname \"{HOST_NAME}\" ip daddr {{ {MESH_ADDRESS}, {placeholders} }} snat ip to {source}
+\t\t{is_confined} oifname \"{HOST_NAME}\" snat ip to {source}
 \t}}
 \tchain skep_confined_ipv6 {{
 \t\ttype filter hook forward priority filter - 1; policy accept;
@@ -280,20 +291,6 @@ pub fn placeholder_range() -> String {
     format!("{}/{PLACEHOLDERS_PREFIX}", Ipv4Addr::from(PLACEHOLDERS))
 }
 
-/// Returns the SNAT rule for connections from containers on Docker's bridges to `docker run -p` ports.
-/// Without it, Engine 28 would drop the replies: it drops all packets that are addressed to a bridge
-/// container and arrive on another interface.
-///
-/// The new source is the network address of `docker_gwbridge`, which no container has. An address of the host
-/// would not work. Replies would then arrive on `docker_gwbridge`, and older Engines forward nothing between
-/// two bridges.
-fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
-    let source = gwbridge.address.network();
-    format!(
-        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {open_bridges} snat ip to {source}\n"
-    )
-}
-
 /// Returns the hairpin NAT chains, which let a host behind NAT and its containers reach the host's public
 /// address. Many routers do not send such packets back to the host. The rules must not match packets from
 /// outside: those would bypass the allow lists, which cover only the addresses on the host's interfaces.
@@ -306,7 +303,10 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     let to_aliases = port_rules(inputs, "", |local| alias_of(inputs, local));
     let to_containers = port_rules(inputs, "", |local| local.address);
     let from_aliases = inputs.gwbridge.map_or_else(String::new, |bridge| {
-        format!("\t\tip daddr {public} iif {} goto skep_hairpin\n", bridge.ifindex)
+        format!(
+            "\t\tip daddr {public} {} goto skep_hairpin\n",
+            from_aliases(bridge)
+        )
     });
     format!(
         "\tchain skep_hairpin {{
@@ -361,47 +361,6 @@ fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
         .collect()
 }
 
-/// Returns the chains for traffic between the host and its containers' alias addresses on `docker_gwbridge`.
-/// A packet from an alias is always addressed to the host or to the container's gateway, because the data
-/// plane translates only those packets.
-fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> String {
-    let index = bridge.ifindex;
-    let address = bridge.address.addr();
-    let aliases = format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast());
-    let node = inputs.node_address;
-    // A reply to a client on the loopback is addressed to 127.0.0.0/8, so the kernel would not route it. The
-    // rules therefore change its destination to the bridge's address, and change it back after routing. The
-    // alternative, `route_localnet`, would expose the loopback to the bridge even after Skep is removed.
-    let loopback_reply =
-        format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
-    let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
-    format!(
-        "\tchain skep_gateway {{
-{ports}\t\tmeta nfproto ipv4 dnat ip to {address}
-\t}}
-\tchain skep_from_aliases {{
-\t\ttype nat hook prerouting priority dstnat - 2; policy accept;
-\t\t# A forged packet from the bridge must not reach a port on the loopback.
-\t\tip daddr 127.0.0.0/8 accept
-\t\tiif {index} ip saddr {aliases} fib daddr type != local goto skep_gateway
-\t\tiif {index} ip saddr {aliases} goto skep_local_clients
-\t}}
-\tchain skep_to_aliases {{
-\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
-\t\toifname \"{HOST_NAME}\" ip daddr {aliases} ip saddr != {node} snat ip to {address}
-\t}}
-\tchain skep_loopback_routed {{
-\t\ttype filter hook prerouting priority dstnat + 1; policy accept;
-\t\t{loopback_reply} ip daddr set {address}
-\t}}
-\tchain skep_loopback_restored {{
-\t\ttype filter hook input priority 110; policy accept;
-\t\t{loopback_reply} ip daddr set ct original ip saddr
-\t}}
-"
-    )
-}
-
 /// The endpoint's alias address on `docker_gwbridge`, or its own address if it has no alias.
 pub fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr {
     let alias = inputs
@@ -412,7 +371,7 @@ pub fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4A
 
 /// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the
 /// nft expression that matches the destination for ports bound to 0.0.0.0.
-pub fn port_rules(
+fn port_rules(
     inputs: &FirewallInputs<'_>,
     wildcard: &str,
     target: impl Fn(&ConnectedEndpoint) -> Ipv4Addr,
@@ -445,19 +404,11 @@ fn port_rule(record: &PortRecord, wildcard: &str, target: Ipv4Addr) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ports_become_rules_for_bridged_containers() {
-        let port = |protocol, number| Port { protocol, number };
-        let ports = BTreeSet::from([
-            port(Protocol::Tcp, 8080),
-            port(Protocol::Tcp, 80),
-            port(Protocol::Udp, 53),
-        ]);
-        let inputs = FirewallInputs {
-            ports: &ports,
+impl<'a> FirewallInputs<'a> {
+    /// The inputs of a node without containers.
+    pub fn with_ports(ports: &'a BTreeSet<Port>) -> Self {
+        Self {
+            ports,
             dedicated: Vec::new(),
             locals: Vec::new(),
             gwbridge: None,
@@ -467,71 +418,9 @@ mod tests {
             data_path_port: 4789,
             public_address: None,
             extra_chains: String::new(),
-        };
-        let script = script(&inputs);
-        for destination in [TO_HOST, &is_confined()] {
-            for ports in ["tcp dport { 80, 8080 }", "udp dport { 53 }"] {
-                let rule = format!("{destination} {ports} dnat ip to 169.254.1.1");
-                assert_eq!(script.matches(&rule).count(), 1, "{rule}");
-            }
         }
-        assert!(script.contains("snat ip to 192.0.2.1"));
-        assert!(script.contains("snat ip to 198.18.0.1"));
-    }
-
-    #[test]
-    fn dedicated_address_serves_only_its_ports() {
-        let address = Ipv4Addr::new(192, 0, 2, 50);
-        let placeholder = Ipv4Addr::new(169, 254, 2, 7);
-        let inputs = FirewallInputs {
-            ports: &BTreeSet::from([Port {
-                protocol: Protocol::Tcp,
-                number: 80,
-            }]),
-            dedicated: vec![DedicatedPort {
-                address,
-                placeholder,
-                port: Port {
-                    protocol: Protocol::Tcp,
-                    number: 443,
-                },
-            }],
-            locals: Vec::new(),
-            gwbridge: None,
-            open_bridges: BTreeSet::new(),
-            node_address: Ipv4Addr::new(192, 0, 2, 1),
-            node_index: 1,
-            data_path_port: 4789,
-            public_address: None,
-            extra_chains: String::new(),
-        };
-        let script = script(&inputs);
-        let at = |rule: &str| script.find(rule).unwrap_or_else(|| panic!("{rule} in {script}"));
-        let own = at("ip daddr 192.0.2.50 tcp dport { 443 } dnat ip to 169.254.2.7");
-        let nothing_else = at("ip daddr 192.0.2.50 accept");
-        let shared = at("tcp dport { 80 } dnat ip to 169.254.1.1");
-        assert!(own < nothing_else && nothing_else < shared, "{script}");
-    }
-
-    #[test]
-    fn nothing_published_leaves_only_the_rule_for_redirected_sockets() {
-        let inputs = FirewallInputs {
-            ports: &BTreeSet::new(),
-            dedicated: Vec::new(),
-            locals: Vec::new(),
-            gwbridge: None,
-            open_bridges: BTreeSet::new(),
-            node_address: Ipv4Addr::new(192, 0, 2, 1),
-            node_index: 1,
-            data_path_port: 4789,
-            public_address: None,
-            extra_chains: String::new(),
-        };
-        let script = script(&inputs);
-        assert_eq!(script.matches("dnat ip").count(), 1, "{script}");
-        assert!(
-            script.contains("ip daddr 169.254.1.1 dnat ip to 192.0.2.1"),
-            "{script}"
-        );
     }
 }
+
+#[cfg(test)]
+mod tests;

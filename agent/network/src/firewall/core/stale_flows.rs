@@ -96,9 +96,26 @@ pub fn ipv6_mesh_translations(ports: &BTreeSet<Port>) -> impl Iterator<Item = Tr
     })
 }
 
-/// Lists the addresses of the tasks that may send from a published UDP port. The entries of a removed task
-/// are stale, because they would keep its successor from using the port for the same peer.
-pub fn senders(tables: &Tables) -> BTreeSet<IpAddr> {
+/// An endpoint whose conntrack entries become stale when it is removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Sender {
+    /// The address that the entries have.
+    pub source: IpAddr,
+    /// The endpoint's own address. It tells two successive owners of an alias apart.
+    endpoint: IpAddr,
+}
+
+/// Lists two kinds of senders:
+///
+/// - Endpoints with an alias. Their entries would let their UDP peers reach the alias's next owner.
+/// - Tasks that may send from a published UDP port. Their entries would keep a successor from using the port
+///   for the same peer.
+pub fn senders(tables: &Tables) -> BTreeSet<Sender> {
+    let aliases = tables.gwbridge.iter().flat_map(|bridge| &bridge.aliases);
+    let aliases = aliases.map(|(endpoint, alias)| Sender {
+        source: IpAddr::V4(*alias),
+        endpoint: IpAddr::V4(*endpoint),
+    });
     let endpoints = tables.endpoints.iter();
     endpoints
         .filter(|endpoint| {
@@ -107,7 +124,11 @@ pub fn senders(tables: &Tables) -> BTreeSet<IpAddr> {
                 .iter()
                 .any(|entry| entry.has_endpoint(endpoint))
         })
-        .map(|endpoint| endpoint.address)
+        .map(|endpoint| Sender {
+            source: endpoint.address,
+            endpoint: endpoint.address,
+        })
+        .chain(aliases)
         .collect()
 }
 

@@ -11,7 +11,7 @@ use skep_ebpf_loader::Tables;
 use crate::core::ports::PortRecord;
 use crate::core::problems::Problems;
 use crate::firewall::core::conntrack::{Entry, list_requests, read_response};
-use crate::firewall::core::stale_flows::{Change, Translation, lost_translations, senders};
+use crate::firewall::core::stale_flows::{Change, Sender, Translation, lost_translations, senders};
 use crate::io::netlink_socket::{self, exchange};
 
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Conntrack {
     /// The translations with which the kernel's entries are known to agree.
     checked: BTreeSet<Translation>,
     /// The [`senders`] at that time.
-    senders: BTreeSet<IpAddr>,
+    senders: BTreeSet<Sender>,
     /// Other translations that may have left entries.
     unchecked: BTreeSet<Translation>,
 }
@@ -42,7 +42,11 @@ impl Conntrack {
     /// `current` must already be in force. A failure is added to `problems`, and the next call tries again.
     pub fn sync(&mut self, current: BTreeSet<Translation>, tables: &Tables, problems: &mut Problems) {
         let senders = senders(tables);
-        let removed = &self.senders - &senders;
+        let removed: BTreeSet<IpAddr> = self
+            .senders
+            .difference(&senders)
+            .map(|sender| sender.source)
+            .collect();
         if current == self.checked && removed.is_empty() && self.unchecked.is_empty() {
             self.senders = senders;
             return;

@@ -71,7 +71,7 @@ pub fn chains(tables: &Tables) -> String {
 {remap}{marked}\tchain skep_source_ports {{
 \t\ttype nat hook postrouting priority srcnat - 1; policy accept;
 \t\toif != {uplinks} accept
-\t\t{is_marked} iifgroup {ENDPOINT_GROUP} goto skep_own_source_port
+\t\t{is_marked} goto skep_own_source_port
 {dispatch}\t}}
 \tchain skep_port_conflict {{
 \t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
@@ -93,19 +93,26 @@ pub fn chains(tables: &Tables) -> String {
 /// A reply to a client of a host port has the mark too, and loses it here. Otherwise it would not match the
 /// routing rules for its connection's mark, such as those of a migration.
 fn marked_chains(tables: &Tables, is_marked: &str) -> String {
-    let rules = tables.source_ports.iter().filter_map(|entry| {
-        let endpoints = tables
-            .endpoints
-            .iter()
-            .filter(|endpoint| entry.has_endpoint(endpoint));
-        let interfaces = sorted_set(endpoints.filter_map(|endpoint| Some(endpoint.local?.ifindex)))?;
+    let mut rules = String::new();
+    for entry in &tables.source_ports {
+        let endpoints = tables.endpoints.iter();
+        let endpoints = endpoints.filter(|endpoint| entry.has_endpoint(endpoint));
+        let interfaces = sorted_set(
+            endpoints
+                .clone()
+                .filter_map(|endpoint| Some(endpoint.local?.ifindex)),
+        );
+        let from_veths = interfaces.map(|interfaces| format!("iif {interfaces}"));
+        let from_aliases = tables.gwbridge.as_ref().and_then(|bridge| {
+            let aliases = sorted_set(endpoints.filter_map(|endpoint| bridge.alias(endpoint.address)))?;
+            Some(format!("iif {} ip saddr {aliases}", bridge.ifindex))
+        });
         let ports = entry.ports.iter();
         let ports = nft_set(ports.map(|(target, published)| format!("{target} : {published}")));
-        Some(format!(
-            "\t\tiif {interfaces} meta l4proto udp masquerade to : udp sport map {ports}\n"
-        ))
-    });
-    let rules: String = rules.collect();
+        for source in from_veths.into_iter().chain(from_aliases) {
+            rules += &format!("\t\t{source} meta l4proto udp masquerade to : udp sport map {ports}\n");
+        }
+    }
     let zones = match rules.is_empty() {
         true => String::new(),
         false => format!(

@@ -255,13 +255,11 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
     }
     skb.set_for_this_host();
-    if ifindex == 0 || destination_be == scratch.network.gateway_be {
-        return gwbridge::to_host(skb, scratch);
-    }
-    if scratch.packet.headers.protocol == UDP && !scratch.sender.ingress_be.is_none() {
+    let is_forwarded = ifindex != 0 && destination_be != scratch.network.gateway_be;
+    if is_forwarded && scratch.packet.headers.protocol == UDP && !scratch.sender.ingress_be.is_none() {
         source_ports::from_task(skb, scratch, ifindex);
     }
-    Verdict::PASS
+    gwbridge::to_host(skb, scratch)
 }
 
 global! {

@@ -1,13 +1,17 @@
-//! Translates packets between containers and their own host, so that the packets look the same to the host as
-//! in Swarm: they arrive on `docker_gwbridge` from an address in its subnet. Each endpoint has one such
-//! address, its alias, so the translation needs no state.
+//! Translates the IPv4 packets that containers exchange with their host and with the outside, so that the
+//! packets look the same to the host as in Swarm: they arrive on `docker_gwbridge` from an address in its
+//! subnet. Each endpoint has one such address, its alias, so the translation needs no state.
 
 use core::ops::RangeInclusive;
 
 use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::helpers::bpf_redirect;
-use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, HostAliasValue, OWN_FLOATING_IP, Redirect};
-use skep_ebpf_programs::headers::{Headers, TCP, UDP};
+use skep_ebpf_common::{
+    Address, DropReason, GATEWAY_MAC, HostAliasValue, OWN_FLOATING_IP, Redirect, TRACKED_MARK,
+};
+use skep_ebpf_programs::family::Ip;
+use skep_ebpf_programs::headers::{FORM_LATER_FRAGMENT, Headers, TCP, UDP};
+use skep_ebpf_programs::packet::{AccessError, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
@@ -23,7 +27,7 @@ use crate::transmit::{set_macs, to_local};
 const AGENT_PORTS: RangeInclusive<u16> = 7946..=7949;
 
 global! {
-    /// Handles a container's packet that may be for the host. Any other packet passes unchanged.
+    /// Passes a container's packet to the host's stack. Without an alias, the packet passes unchanged.
     pub fn to_host(skb, scratch) -> Verdict = translate_source
 }
 
@@ -33,16 +37,32 @@ fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdi
         return Verdict::PASS;
     };
     let destination_be = scratch.packet.headers.destination_be;
-    if !is_host(entry, destination_be) {
+    // The firewall gives this address to clients on Docker's bridges. Replies to them must not arrive on
+    // `docker_gwbridge`, because older Engines forward nothing between two bridges.
+    if destination_be == ip(entry.bridge_network_be) {
         return Verdict::PASS;
     }
-    let is_gateway = destination_be == ip(entry.gateway_be) || destination_be == ip(entry.bridge_address_be);
-    if is_gateway && is_agent_port(&scratch.packet.headers) {
+    let is_gateway = destination_be == ip(entry.gateway_be);
+    if (is_gateway || destination_be == ip(entry.bridge_address_be)) && is_agent_port(&scratch.packet.headers)
+    {
         return Verdict::refuse(DropReason::ControlPort);
+    }
+    // An ICMP error about another address's packet would keep its source.
+    if scratch.packet.headers.tuple.source_be != scratch.packet.headers.source_be {
+        return Verdict::drop(DropReason::SpoofedAddress);
     }
     scratch.packet.to = scratch.packet.headers.tuple;
     scratch.packet.to.source_be = ip(entry.alias_be);
-    if !rewrite(skb, scratch) || set_macs(skb, entry.bridge_mac, GATEWAY_MAC).is_err() {
+    if !rewrite(skb, scratch) {
+        return Verdict::drop(DropReason::RewriteFailed);
+    }
+    // The firewall does not know the gateways. It recognizes their packets by the source MAC address.
+    let source_mac = if is_gateway {
+        GATEWAY_MAC
+    } else {
+        entry.alias_be.mac(0)
+    };
+    if set_macs(skb, entry.bridge_mac, source_mac).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
     skb.record_redirect(Redirect::Plain, entry.bridge_ifindex);
@@ -51,18 +71,22 @@ fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdi
     Verdict::REDIRECTED
 }
 
-/// Delivers a packet that the host sends to a container's alias. The source is checked here, so that
-/// isolation does not depend on the firewall.
+/// Delivers a packet to a container's alias. The packet must come from the host itself, or have the
+/// firewall's [`TRACKED_MARK`]. So a flushed firewall does not open the containers to other machines.
 #[inline(always)]
 pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     let destination_be = scratch.packet.headers.destination_be;
     let Some(entry) = entry_of(destination_be) else {
         return Verdict::drop(DropReason::HostToOverlay);
     };
-    if entry.alias_be != destination_be || !is_host(entry, scratch.packet.headers.source_be) {
+    let source_be = scratch.packet.headers.source_be;
+    if entry.alias_be != destination_be || skb.mark() != TRACKED_MARK && !is_host(entry, source_be) {
         return Verdict::drop(DropReason::OtherNetwork);
     }
-    if entry.has_egress_rules != 0 {
+    skb.set_mark(0);
+    // Policy tracks only the host's own connections. Conntrack confirms the replies to all other clients. In
+    // an ICMP error, `tuple` has the connection's peer.
+    if entry.has_egress_rules != 0 && is_host(entry, scratch.packet.headers.tuple.source_be) {
         let verdict = policy::from_host(scratch, entry);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -70,10 +94,39 @@ pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     }
     scratch.packet.to = scratch.packet.headers.tuple;
     scratch.packet.to.destination_be = entry.address_be;
-    if !rewrite(skb, scratch) {
+    if !rewrite(skb, scratch) || restore_quoted_source(skb, &scratch.packet.headers, entry).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
     to_local(skb, entry.address_be.mac(0), entry.ifindex)
+}
+
+/// Translates the source of the packet that an ICMP error quotes, if that packet has no ports, such as a
+/// ping. [`translate`] handles only quoted TCP and UDP, whose errors have that protocol in `headers`.
+#[inline(always)]
+fn restore_quoted_source(
+    skb: &mut Skb,
+    headers: &Headers<u32>,
+    entry: &HostAliasValue,
+) -> Result<(), AccessError> {
+    if headers.protocol != u32::ICMP
+        || headers.form == FORM_LATER_FRAGMENT
+        || !u32::is_error(headers.icmp_type)
+    {
+        return Ok(());
+    }
+    let checksum = usize::from(headers.l4) + 2;
+    let quoted = usize::from(headers.l4) + 8;
+    if u32::from_ne_bytes(skb.load(quoted + u32::SOURCE)?) != entry.alias_be {
+        return Ok(());
+    }
+    u32::replace_quoted(
+        skb,
+        checksum,
+        quoted,
+        u32::SOURCE,
+        &entry.alias_be,
+        &entry.address_be,
+    )
 }
 
 #[inline(always)]

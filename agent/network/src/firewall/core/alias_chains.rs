@@ -1,0 +1,86 @@
+//! Firewall rules for the containers' aliases on `docker_gwbridge` (`bridges/core/gwbridge.rs`). A
+//! container's IPv4 packets arrive on that bridge from its alias. Packets to an alias leave through `skep0`,
+//! where the data plane takes them.
+
+use std::net::Ipv4Addr;
+
+use skep_ebpf_loader::{GATEWAY_MAC, GwbridgeEntry, TRACKED_MARK};
+
+use crate::bridges::core::gwbridge::first_alias;
+use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
+
+fn alias_range(bridge: &GwbridgeEntry) -> String {
+    format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast())
+}
+
+/// Matches the packets that come from an alias.
+pub fn from_aliases(bridge: &GwbridgeEntry) -> String {
+    format!("iif {} ip saddr {}", bridge.ifindex, alias_range(bridge))
+}
+
+/// Returns the chains. `ports` are the DNAT rules for the published ports at a container's gateway.
+///
+/// - The host and its containers connect to an alias from the bridge's address, or from the address `node`.
+///   Outside clients keep their address.
+/// - Replies and connections to published ports get [`TRACKED_MARK`]. The data plane drops all other packets
+///   to an alias, unless the host itself sends them.
+pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str) -> String {
+    let index = bridge.ifindex;
+    let address = bridge.address.addr();
+    let from_aliases = from_aliases(bridge);
+    let to_aliases = format!("oifname \"{HOST_NAME}\" ip daddr {}", alias_range(bridge));
+    // The data plane gives this source only to the packets for a container's gateway.
+    let gateway_mac = GATEWAY_MAC.map(|byte| format!("{byte:02x}")).join(":");
+    // A reply to a client on the loopback is addressed to 127.0.0.0/8, so the kernel would not route it. The
+    // rules therefore change its destination to the bridge's address, and change it back after routing. The
+    // alternative, `route_localnet`, would expose the loopback to the bridge even after Skep is removed.
+    let loopback_reply =
+        format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
+    format!(
+        "\tchain skep_gateway {{
+{ports}\t\tmeta nfproto ipv4 dnat ip to {address}
+\t}}
+\tchain skep_from_aliases {{
+\t\ttype nat hook prerouting priority dstnat - 2; policy accept;
+\t\t# A forged packet from the bridge must not reach a port on the loopback.
+\t\tip daddr 127.0.0.0/8 accept
+\t\t{from_aliases} ether saddr {gateway_mac} fib daddr type != local goto skep_gateway
+\t}}
+\tchain skep_to_aliases {{
+\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\t{to_aliases} ip saddr != {node} fib saddr type local snat ip to {address}
+\t\t{to_aliases} {from_aliases} snat ip to {address}
+\t\t{to_aliases} iifgroup {ENDPOINT_GROUP} snat ip to {address}
+\t\t{to_aliases} snat ip to ip saddr
+\t}}
+\tchain skep_tracked {{
+\t\t# Runs after the administrator's rules, which may change marks.
+\t\ttype filter hook postrouting priority 2000000000; policy accept;
+\t\t{to_aliases} ct state established,related meta mark set {TRACKED_MARK:#x} accept
+\t\t{to_aliases} ct status dnat meta mark set {TRACKED_MARK:#x}
+\t}}
+\tchain skep_loopback_routed {{
+\t\ttype filter hook prerouting priority dstnat + 1; policy accept;
+\t\t{loopback_reply} ip daddr set {address}
+\t}}
+\tchain skep_loopback_restored {{
+\t\ttype filter hook input priority 110; policy accept;
+\t\t{loopback_reply} ip daddr set ct original ip saddr
+\t}}
+"
+    )
+}
+
+/// Returns the SNAT rule for connections from containers on Docker's bridges to `docker run -p` ports.
+/// Without it, Engine 28 would drop the replies: it drops all packets that are addressed to a bridge
+/// container and arrive on another interface.
+///
+/// The new source is the network address of `docker_gwbridge`, which no container has. The data plane does
+/// not translate the replies to that address. They would otherwise arrive on `docker_gwbridge`, and older
+/// Engines forward nothing between two bridges.
+pub fn bridge_client_rule(bridge: &GwbridgeEntry, open_bridges: &str) -> String {
+    let source = bridge.address.network();
+    format!(
+        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {open_bridges} snat ip to {source}\n"
+    )
+}

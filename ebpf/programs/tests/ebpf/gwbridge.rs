@@ -1,0 +1,96 @@
+//! Tests the translation between containers and their aliases on `docker_gwbridge`. A short table stands in
+//! for the agent's, which the oracle's `host_configurations` tests.
+
+use std::net::{Ipv4Addr, UdpSocket};
+
+use skep_ebpf_loader::*;
+use socket2::{Domain, Socket, Type};
+
+use crate::lab::{CLIENT, Lab, MESH, node_address};
+use crate::netns::command;
+use crate::workloads::*;
+
+const ALIAS: Ipv4Addr = Ipv4Addr::new(172, 18, 255, 254);
+
+fn nft(lab: &Lab, line: &str) {
+    lab.nodes[0].space.run(|| command(&format!("nft {line}")));
+}
+
+/// One node with one container. The node forwards only what arrives on the bridge from the alias, and the
+/// replies.
+fn lab() -> Lab {
+    let mut lab = Lab::new(1);
+    lab.network(APP, "10.0.1.0/24", false);
+    lab.container(0, &[(APP, app(10))]);
+    let space = &lab.nodes[0].space;
+    for (setting, value) in [("ip_forward", "1"), ("conf/all/rp_filter", "2")] {
+        let written = space.run(|| std::fs::write(format!("/proc/sys/net/ipv4/{setting}"), value));
+        written.expect(setting);
+    }
+    space.ip("link add docker_gwbridge address 02:00:00:00:00:02 up type bridge");
+    space.ip("address add 172.18.0.1/16 dev docker_gwbridge");
+    space.ip(&format!("route add {ALIAS} via {MESH} dev skep0"));
+    lab.tables.gwbridge = Some(GwbridgeEntry {
+        ifindex: space.ifindex("docker_gwbridge"),
+        mac: [2, 0, 0, 0, 0, 2],
+        address: "172.18.0.1/16".parse().expect("an address"),
+        aliases: [(app(10), ALIAS)].into(),
+    });
+    lab.tables.other_addresses = vec![[172, 18, 0, 1].into()];
+    let table = format!(
+        "table ip test {{
+            chain skep_forward {{
+                type filter hook forward priority filter; policy drop;
+                iifname docker_gwbridge ip saddr {ALIAS} accept;
+                ct state established,related meta mark set {TRACKED_MARK} accept;
+            }};
+            chain skep_snat {{ type nat hook postrouting priority srcnat; oifname eth0 masquerade; }};
+        }}"
+    );
+    nft(&lab, &table);
+    lab.sync();
+    lab
+}
+
+#[test]
+fn outgoing_connections_arrive_on_the_bridge() {
+    let lab = lab();
+    let container = &lab.containers[0].space;
+    serve(&lab.client, 80, "outside");
+    let output = fetch(container, CLIENT, 80).expect("forwarded");
+    assert_eq!(output, format!("outside {}", node_address(1)));
+    assert!(ping(container, CLIENT));
+}
+
+#[test]
+fn other_machines_do_not_reach_an_alias_without_the_firewall() {
+    let mut lab = lab();
+    nft(&lab, "flush ruleset");
+    lab.client
+        .ip(&format!("route add {ALIAS} via {}", node_address(1)));
+    assert!(!ping(&lab.client, ALIAS));
+    assert_eq!(lab.nodes[0].drops(DropReason::OtherNetwork), 1);
+}
+
+#[test]
+fn error_about_a_ping_quotes_the_containers_address() {
+    let lab = lab();
+    nft(&lab, "insert rule ip test skep_forward ip protocol icmp reject");
+    let error = lab.containers[0].space.run(|| {
+        let socket = Socket::new(
+            Domain::IPV4,
+            Type::from(nix::libc::SOCK_RAW),
+            Some(socket2::Protocol::ICMPV4),
+        );
+        let socket = UdpSocket::from(socket.expect("raw socket"));
+        socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+        socket
+            .send_to(&[8, 0, 0xf7, 0xff, 0, 0, 0, 0], (CLIENT, 0))
+            .expect("send");
+        let mut packet = [0; 128];
+        socket.recv(&mut packet).expect("an error");
+        packet
+    });
+    // The quoted packet follows the IP header and the ICMP header.
+    assert_eq!(error[28..][12..16], app(10).octets());
+}
