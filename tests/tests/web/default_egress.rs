@@ -5,7 +5,7 @@ use skep_tests::flows::FlowStream;
 use skep_tests::network::{CLIENT_ADDRESS, OUTSIDE_ADDRESS};
 use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::{client, until};
+use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
@@ -35,20 +35,7 @@ fn set_default(fixture: &Fixture, arguments: &[&str]) -> Result<()> {
 
 /// Sends one request, and compares its error. The error is empty on success.
 fn expect(fixture: &Fixture, from: &TaskContainer, host: &str, error: &str) -> Result<()> {
-    let url = format!("http://{host}:{PORT}/");
-    let get = [
-        "exec",
-        &from.id,
-        "skep-testbox",
-        "get",
-        &url,
-        "--timeout-ms",
-        "10000",
-    ];
-    let output = fixture.node(from.node).engine(&get)?;
-    let reply = client::replies(&output)?
-        .pop()
-        .with_context(|| output.to_string())?;
+    let reply = fixture.request(from.node, &from.id, &format!("{host}:{PORT}"), &[])?;
     ensure!(reply.error == error, "{host}: {:?}, not {error:?}", reply.error);
     Ok(())
 }

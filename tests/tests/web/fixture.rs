@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::client::{self, Reply};
 use skep_tests::suite::{Test, gate};
 use skep_tests::{Cluster, Node, swarm, until};
 
@@ -109,6 +110,26 @@ impl Fixture {
             status: status.with_context(|| format!("no status: {text:?}"))?,
             text,
         })
+    }
+
+    /// Sends one request from a container to `target`, a host with an optional port. `options` are for
+    /// `skep-testbox get`.
+    pub fn request(&self, node: usize, container: &str, target: &str, options: &[&str]) -> Result<Reply> {
+        let url = format!("http://{target}/");
+        let get = [
+            "exec",
+            container,
+            "skep-testbox",
+            "get",
+            &url,
+            "--timeout-ms",
+            "10000",
+        ];
+        // The Engine's socket also works while the agent is down.
+        let output = self.node(node).engine(&[&get[..], options].concat())?;
+        client::replies(&output)?
+            .pop()
+            .with_context(|| output.to_string())
     }
 
     /// Polls through every node until all respond with this status. Returns the last response.

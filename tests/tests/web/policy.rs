@@ -10,7 +10,7 @@ use skep_tests::flows::FlowStream;
 use skep_tests::network::{CLIENT_ADDRESS, OUTSIDE_ADDRESS};
 use skep_tests::suite::{Test, gate, slow};
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::{client, until};
+use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
@@ -134,21 +134,7 @@ impl<'a> Stacks<'a> {
     }
 
     fn request(&self, from: &TaskContainer, target: &str) -> Result<Reply> {
-        let url = format!("http://{target}/");
-        let get = [
-            "exec",
-            &from.id,
-            "skep-testbox",
-            "get",
-            &url,
-            "--timeout-ms",
-            "10000",
-        ];
-        // The Engine's socket also works while the agent is down.
-        let output = self.fixture.node(from.node).engine(&get)?;
-        client::replies(&output)?
-            .pop()
-            .with_context(|| output.to_string())
+        self.fixture.request(from.node, &from.id, target, &[])
     }
 
     fn assert_allowed(&self, from: &TaskContainer, target: &str) -> Result<()> {

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::client::{self, Reply};
+use skep_tests::client::Reply;
 use skep_tests::{swarm, until};
 
 use crate::DEFAULT_TIMEOUT;
@@ -111,21 +111,9 @@ impl<'a> Scene<'a> {
         self.fixture.node(1).wait_until_all_applied()
     }
 
-    fn request(&self, container: &str, target: SocketAddr) -> Result<Reply> {
-        let url = format!("http://{target}/");
-        let get = [
-            "exec",
-            container,
-            "skep-testbox",
-            "get",
-            &url,
-            "--timeout-ms",
-            "10000",
-        ];
-        let output = self.fixture.node(1).engine(&get)?;
-        client::replies(&output)?
-            .pop()
-            .with_context(|| output.to_string())
+    /// Sends one request from a container on the first node.
+    pub fn request(&self, container: &str, target: SocketAddr) -> Result<Reply> {
+        self.fixture.request(1, container, &target.to_string(), &[])
     }
 
     /// Waits until the container reaches the target. Returns the client address that the server sees.
