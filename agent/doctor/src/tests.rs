@@ -59,6 +59,7 @@ fn docs_explain_every_finding() {
     }
     for rules in [
         "control/orchestrator/src/health.rs",
+        "control/orchestrator/src/health/claims.rs",
         "control/orchestrator/src/health/replication.rs",
         "control/orchestrator/src/health/volumes.rs",
     ] {

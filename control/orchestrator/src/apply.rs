@@ -15,6 +15,7 @@ mod import_service;
 mod join_token;
 pub(super) mod network;
 mod node;
+mod node_claims;
 mod probe_key;
 mod secret_config;
 mod service;
@@ -104,7 +105,7 @@ impl ClusterState {
             Change::CreateAttachment(c) => attachment::create(self, at, c),
             Change::UpdateAttachment(c) => attachment::update(self, at, c),
             Change::CreateFloatingIp(c) => floating_ip::create(self, at, c),
-            Change::RemoveFloatingIp(c) => floating_ip::remove(self, c),
+            Change::RemoveFloatingIp(c) => floating_ip::remove(self, at, c),
             Change::RankFloatingIps(c) => floating_ip::rank(self, at, c),
             Change::MoveFloatingIp(c) => floating_ip::move_to(self, at, c),
             Change::RaiseLevel(c) => feature_level::raise(self, at, c),

@@ -236,32 +236,28 @@ fn with_keys(peer: &PeerAssignment, include_keys: bool) -> PeerAssignment {
     peer
 }
 
-/// A node label that names the node's site. Nodes at the same site reach each other at their local addresses.
-const SITE_LABEL: &str = "skep.network.site";
-
 /// Builds the assignment that describes `node` to other nodes, including its WireGuard keys. [`with_keys`]
 /// removes the keys for recipients that do not need them.
 fn peer_assignment(node: &Node) -> PeerAssignment {
     let description = node.description.as_ref();
-    let underlay = if node.data_path_address.is_empty() {
-        &node.address
-    } else {
-        &node.data_path_address
-    };
+    let underlay = node.underlay();
+    let is_accepted = node.address_conflict.is_empty();
     let reported = description.into_iter().flat_map(|d| &d.other_addresses);
     let reported = reported.copied().take(NodeDescription::MAX_OTHER_ADDRESSES);
-    let advertised = node.address.parse().ok().filter(|_| node.address != *underlay);
+    let advertised = node.address.parse().ok().filter(|_| node.address != underlay);
     PeerAssignment {
         node_id: node.id.clone(),
         index: node.index,
-        underlay: underlay.clone(),
+        underlay: if is_accepted { underlay } else { "" }.to_string(),
         hostname: description.map(|d| d.hostname.clone()).unwrap_or_default(),
         ready: node.state() != NodeState::Down,
         mtu: description.map_or(0, |d| d.mtu),
         tunnel_keys: description.map(|d| d.tunnel_keys.clone()).unwrap_or_default(),
         client_addresses: dns_zones::client_addresses(&node.spec.labels),
-        local_address: description.and_then(|d| d.local_address.parse().ok()),
-        site: node.spec.labels.get(SITE_LABEL).cloned(),
+        local_address: description
+            .filter(|_| is_accepted)
+            .and_then(|d| d.local_address.parse().ok()),
+        site: node.spec.labels.get(Node::SITE_LABEL).cloned(),
         other_addresses: Vec::from_iter(BTreeSet::from_iter(reported.chain(advertised))),
     }
 }

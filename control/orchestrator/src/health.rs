@@ -5,6 +5,7 @@
 //! To add a rule, write a function in this file (for volumes: in a submodule), call it in [`find`], and
 //! explain its name in `docs/reference/troubleshooting.md`.
 
+pub mod claims;
 mod replication;
 mod volumes;
 
@@ -117,6 +118,7 @@ pub fn find(state: &ClusterState, observations: &Observations) -> Vec<HealthIssu
     }
     found.extend(members(state).filter_map(node_is_down));
     found.extend(members(state).filter_map(node_reports_problem));
+    found.extend(claims::refused(state).map(|(object, finding)| HealthIssue::new(&object, finding)));
     for node in members(state) {
         let disks = observations.disks.get(&node.id);
         found.extend(disks.and_then(|disks| disk_is_full(&node.id, node_name(node), disks)));

@@ -87,6 +87,9 @@ pub fn take_over(
     node.down_since = None;
     node.message.clear();
     node.is_isolated = false;
+    node.address_conflict.clear();
+    node.refused_hostname.clear();
+    node.has_refused_key = false;
     node.clock_ahead_s = 0;
     Ok(state)
 }

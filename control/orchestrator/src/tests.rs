@@ -19,6 +19,7 @@ mod golden;
 mod joining;
 mod lifecycle;
 mod local_images;
+mod node_claims;
 mod ports;
 mod probe_key;
 mod properties;

@@ -83,6 +83,7 @@ pub struct PeerAssignment {
     pub node_id: NodeId,
     #[prost(uint32, tag = "2")]
     pub index: u32,
+    /// The node's data path address. Empty while it has an [`crate::Node::address_conflict`].
     #[prost(string, tag = "3")]
     pub underlay: String,
     #[prost(string, tag = "4")]

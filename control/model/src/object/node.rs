@@ -89,9 +89,36 @@ pub struct Node {
     /// When a user last changed the node's availability to `drain`, if ever.
     #[prost(int64, optional, tag = "33")]
     pub drained_at: Option<Timestamp>,
+    /// The Raft index at which the node last reported a new data path address or local address.
+    #[prost(uint64, tag = "34")]
+    pub addresses_since: u64,
+    /// Says who else has the node's data path address or local address. Unless it is empty, no node uses
+    /// these addresses for this node.
+    #[prost(string, tag = "35")]
+    pub address_conflict: String,
+    /// The host name that the node reports, if another node has it. `description` keeps the earlier name.
+    #[prost(string, tag = "36")]
+    pub refused_hostname: String,
+    /// Whether a WireGuard key in the node's last report was left out of `description`.
+    #[prost(bool, tag = "37")]
+    pub has_refused_key: bool,
 }
 
 enum_accessors!(Node { state / set_state: NodeState });
+
+impl Node {
+    /// The label that names a node's site. Nodes at the same site reach each other at their local addresses.
+    pub const SITE_LABEL: &str = "skep.network.site";
+
+    /// The data path address, or the advertised address if the node has reported none.
+    pub fn underlay(&self) -> &str {
+        if self.data_path_address.is_empty() {
+            &self.address
+        } else {
+            &self.data_path_address
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]

@@ -81,7 +81,7 @@ fn has_address(node: &Node, address: IpAddr) -> bool {
     node_addresses.iter().any(|text| text.parse() == Ok(address))
 }
 
-pub fn remove(state: &mut ClusterState, c: &RemoveFloatingIp) -> ApplyResult {
+pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveFloatingIp) -> ApplyResult {
     let address = find(state, &c.id)?;
     let services = ServiceIndex::new(state);
     let users: Vec<&str> = services
@@ -98,6 +98,7 @@ pub fn remove(state: &mut ClusterState, c: &RemoveFloatingIp) -> ApplyResult {
         )));
     }
     state.floating_ips.remove(&c.id);
+    super::node_claims::settle_addresses(state, at, |node| !node.address_conflict.is_empty());
     Ok(Applied::default())
 }
 

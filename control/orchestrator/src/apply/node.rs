@@ -10,7 +10,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult, check_version};
-use super::{join_token, probe_key, task_teardown, volume_records};
+use super::{join_token, node_claims, probe_key, task_teardown, volume_records};
 use crate::errors::{duplicate, failed_precondition, invalid, not_found};
 use crate::restore_warning::last_modified;
 use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
@@ -66,7 +66,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         raft_id: 0,
         ..c.node.clone()
     };
-    if let Some(former) = former {
+    if let Some(former) = &former {
         (node.index, node.meta.created_at) = (former.index, former.meta.created_at);
         node.spec = NodeSpec {
             role: node.spec.role,
@@ -85,7 +85,9 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         raft_id: node.raft_id,
         ..Default::default()
     };
+    node_claims::check(state, at, None, &mut node, true);
     state.nodes.insert(node.id.clone(), Arc::new(node));
+    node_claims::settle(state, at, &c.node.id, former.as_deref());
     super::feature_level::track_next_level(state, at);
     Ok(applied)
 }
@@ -105,6 +107,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
         .get_mut(&c.id)
         .ok_or_else(|| not_found("node", &c.id))?;
     check_version(&node.meta, node.user_version, c.version)?;
+    let old = Arc::clone(node);
     let old_role = node.spec.role();
     let is_last_manager = managers.len() == 1 && managers.contains(&c.id);
     match (old_role, c.spec.role()) {
@@ -132,6 +135,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> App
     node.spec = c.spec.clone();
     at.touch(&mut node.meta);
     node.user_version = at.index;
+    node_claims::settle(state, at, &c.id, Some(&*old));
     Ok(Applied::default())
 }
 
@@ -179,15 +183,13 @@ pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNe
 }
 
 pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> ApplyResult {
-    let record = state
-        .nodes
-        .get_mut(&c.id)
-        .ok_or_else(|| not_found("node", &c.id))?;
+    let record = state.nodes.get(&c.id).cloned();
+    let record = record.ok_or_else(|| not_found("node", &c.id))?;
     // Ignore a report that arrives after the node has left the swarm.
     if record.has_left && !c.is_leaving && !c.demoted {
         return Ok(Applied::default());
     }
-    let mut node = Node::clone(record);
+    let mut node = Node::clone(&record);
     node.has_left |= c.is_leaving;
     if let Some(new_state) = c.state.and_then(OpenEnum::known) {
         if new_state != node.state() {
@@ -234,11 +236,13 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     if let Some(max_level) = c.max_level {
         node.max_level = max_level;
     }
+    node_claims::check(state, at, Some(&*record), &mut node, c.description.is_some());
     let had_session = node.had_session;
     let has_returned = record.state() != NodeState::Ready && node.state() == NodeState::Ready;
-    if node != **record {
+    if node != *record {
         at.touch(&mut node.meta);
-        *record = Arc::new(node);
+        state.nodes.insert(c.id.clone(), Arc::new(node));
+        node_claims::settle(state, at, &c.id, Some(&*record));
         super::feature_level::track_next_level(state, at);
     }
     if has_returned {
@@ -274,6 +278,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
     }
     let node = node.clone();
     state.nodes.remove(&c.id);
+    node_claims::settle(state, at, &c.id, Some(&*node));
     volume_records::reports::on_node_removed(state, at, &node);
     if node.had_session {
         probe_key::mark_exposed(state);

@@ -271,7 +271,8 @@ impl<'a> TaskFilters<'a> {
                 let avoids = || {
                     connectivity::uses_overlay(self.state, self.task) && !connectivity::is_split(self.state)
                 };
-                !node.is_isolated || !self.avoids_cut_off.get_or_init(avoids)
+                let is_cut_off = node.is_isolated || !node.address_conflict.is_empty();
+                !is_cut_off || !self.avoids_cut_off.get_or_init(avoids)
             }
             Filter::Resources => self.has_resources(info),
             Filter::Plugin => has_plugins(node, self.task),

@@ -71,6 +71,8 @@ pub fn targets(
         let address = match peer.node_id == local_id {
             true if listen.ip().is_loopback() => listen.to_string(),
             true if is_container(client, assignments) => format!("{RESOLVER}:{port}"),
+            // The node's address belongs to another node.
+            _ if peer.underlay.is_empty() => continue,
             _ if peer.underlay.contains(':') => format!("[{}]:{port}", peer.underlay),
             _ => format!("{}:{port}", peer.underlay),
         };
