@@ -119,6 +119,11 @@ pub fn find(state: &ClusterState, observations: &Observations) -> Vec<HealthIssu
     found.extend(members(state).filter_map(node_is_down));
     found.extend(members(state).filter_map(node_reports_problem));
     found.extend(claims::refused(state).map(|(object, finding)| HealthIssue::new(&object, finding)));
+    let minor = claims::taken_names(state).into_iter();
+    found.extend(minor.map(|(object, finding)| HealthIssue {
+        is_minor: true,
+        ..HealthIssue::new(&object, finding)
+    }));
     for node in members(state) {
         let disks = observations.disks.get(&node.id);
         found.extend(disks.and_then(|disks| disk_is_full(&node.id, node_name(node), disks)));

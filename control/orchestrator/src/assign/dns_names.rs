@@ -13,9 +13,9 @@ const MAX_NAME_LEN: usize = 253;
 /// Returns the task's DNS names. Reverse lookups return the first name.
 pub fn task_dns_names(state: &ClusterState, task: &Task) -> Vec<String> {
     let container = task.status.container.as_ref();
-    let short_id = container.and_then(|container| container.container_id.get(..12));
+    let short = container.and_then(|container| short_id(&container.container_id));
     let mut names = vec![task_name(task)];
-    names.extend(short_id.map(str::to_string));
+    names.extend(short);
     names.extend(hostname(state, task));
     let service = state.services.get(&task.service_id);
     names.extend(service.and_then(|service| compose_names::replica_name(&service.spec, task.slot)));
@@ -23,6 +23,13 @@ pub fn task_dns_names(state: &ClusterState, task: &Task) -> Vec<String> {
     // directly to its tasks.
     names.extend(is_gateway_task(task).then(|| task.service.name.clone()));
     names
+}
+
+/// Returns the first 12 digits of a container's id. The id comes from a node, which must not be able to
+/// report a service's name instead.
+pub fn short_id(container_id: &str) -> Option<String> {
+    let is_hex = |id: &&str| id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    container_id.get(..12).filter(is_hex).map(str::to_string)
 }
 
 /// The task's `hostname:`, with its template expanded just as the task's node expands it. `None` if the host
@@ -53,4 +60,15 @@ fn hostname(state: &ClusterState, task: &Task) -> Option<String> {
     };
     let hostname = expand(template, &values).ok()?;
     (hostname.len() <= MAX_NAME_LEN).then_some(hostname)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_hexadecimal_id_becomes_a_name() {
+        assert_eq!(short_id("0123456789abcdef").as_deref(), Some("0123456789ab"));
+        assert_eq!(short_id("shop_backend0000"), None);
+    }
 }

@@ -67,7 +67,7 @@ pub fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignme
 
 pub fn attachment_endpoint(state: &ClusterState, attachment: &Attachment) -> Option<EndpointAssignment> {
     let network = &attachment.network;
-    let short_id = attachment.container_id.get(..12).map(str::to_string);
+    let short_id = dns_names::short_id(&attachment.container_id);
     (state.may_run(&attachment.node_id) && is_endpoint(state, network)).then(|| EndpointAssignment {
         id: attachment.id.to_string(),
         network_id: network.network_id.clone(),

@@ -1,8 +1,11 @@
 //! Health rules for what nodes claim. `apply/node_claims.rs` decides which claims are refused.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
+use crate::assign::endpoints::{service_assignments, task_endpoints};
 use crate::state::{ClusterState, node_name};
 use crate::swarm_summary::members;
 
@@ -44,4 +47,77 @@ pub fn refused(state: &ClusterState) -> impl Iterator<Item = (String, Finding)> 
         let remedy = "correct the host, or remove the node that is wrong: docker node rm --force NODE";
         Some((node.id.to_string(), Finding::warning("node-claim", text, remedy)))
     })
+}
+
+/// Returns a finding for each plain container that has the name of a service or task on its network, with
+/// the id of its attachment. Other nodes ignore such a name: see
+/// `agent/network/src/dns/core/container_table.rs`.
+pub fn taken_names(state: &ClusterState) -> Vec<(String, Finding)> {
+    let running = || {
+        state
+            .attachments
+            .values()
+            .filter(|attachment| !attachment.stopped)
+    };
+    let taken = swarm_names(state, running().map(|attachment| &attachment.network.network_id));
+    let findings = running().filter_map(|attachment| {
+        let network = state.networks.get(&attachment.network.network_id)?;
+        let names = taken.get(&network.id)?;
+        let suffix = format!(".{}", network.spec.name.to_ascii_lowercase());
+        let name = attachment.known_names().find(|name| {
+            let name = name.trim_end_matches('.').to_ascii_lowercase();
+            names.contains(&name)
+                || name
+                    .strip_suffix(suffix.as_str())
+                    .is_some_and(|bare| names.contains(bare))
+        })?;
+        let text = format!(
+            "a plain container on node {} has the name {name:?} of a service or task on network {}: \
+             other nodes ignore it",
+            state.name_of_node(&attachment.node_id),
+            network.spec.name
+        );
+        let finding = Finding::warning("container-name", text, "give the container another name or alias");
+        Some((attachment.id.to_string(), finding))
+    });
+    findings.collect()
+}
+
+/// Returns the DNS names of the services and tasks on each of the networks, in lower case.
+fn swarm_names<'a>(
+    state: &ClusterState,
+    networks: impl Iterator<Item = &'a NetworkId>,
+) -> BTreeMap<NetworkId, BTreeSet<String>> {
+    let mut all: BTreeMap<NetworkId, BTreeSet<String>> =
+        networks.map(|id| (id.clone(), BTreeSet::new())).collect();
+    if all.is_empty() {
+        return all;
+    }
+    for service in state
+        .services
+        .values()
+        .flat_map(|service| service_assignments(state, service))
+    {
+        if let Some(names) = all.get_mut(&service.network_id) {
+            for name in service.aliases.iter().chain([&service.name]) {
+                let name = name.to_ascii_lowercase();
+                names.extend([format!("tasks.{name}"), name]);
+            }
+        }
+    }
+    for task in state.tasks.values() {
+        if !task
+            .networks
+            .iter()
+            .any(|network| all.contains_key(&network.network_id))
+        {
+            continue;
+        }
+        for endpoint in task_endpoints(state, task) {
+            if let Some(names) = all.get_mut(&endpoint.network_id) {
+                names.extend(endpoint.names.iter().map(|name| name.to_ascii_lowercase()));
+            }
+        }
+    }
+    all
 }

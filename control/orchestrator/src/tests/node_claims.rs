@@ -191,3 +191,38 @@ fn copied_and_surplus_wireguard_keys_are_left_out() {
     assert_eq!([stored("n1"), stored("n2")], [vec![key(1)], vec![key(2), key(5)]]);
     assert_eq!(reported(&world, "node-claim"), ["n1"]);
 }
+
+#[test]
+fn a_container_with_the_name_of_a_service_is_reported() {
+    let mut world = swarm();
+    let spec = NetworkSpec {
+        name: "app".into(),
+        driver: "overlay".into(),
+        attachable: true,
+        ..Default::default()
+    };
+    let mut changes = vec![Change::CreateNetwork(CreateNetwork {
+        id: "app".into(),
+        spec,
+    })];
+    let mut spec = service_spec("web", 0);
+    spec.task.networks.push(Default::default());
+    spec.task.networks[0].target = "app".into();
+    changes.push(Change::CreateService(CreateService {
+        id: "web".into(),
+        spec,
+    }));
+    for (id, name) in [("a1", "Web"), ("a2", "box"), ("a3", "tasks.web.app")] {
+        changes.push(Change::CreateAttachment(CreateAttachment {
+            id: id.into(),
+            node_id: "n1".into(),
+            network: "app".into(),
+            names: vec![name.into()],
+            ..Default::default()
+        }));
+    }
+    for change in changes {
+        assert_eq!(world.apply(change).rejection, None);
+    }
+    assert_eq!(reported(&world, "container-name"), ["a1", "a3"]);
+}

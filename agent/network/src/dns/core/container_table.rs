@@ -176,7 +176,7 @@ impl<'a> TableBuilder<'a> {
         }
         for endpoint in endpoints {
             let addresses = ips(&endpoint.addresses);
-            for name in &endpoint.names {
+            for name in endpoint.names.iter().filter(|_| !endpoint.service_id.is_empty()) {
                 add_endpoints(&mut zone, name, &[endpoint]);
             }
             if let Some(name) = endpoint.names.first() {
@@ -184,6 +184,8 @@ impl<'a> TableBuilder<'a> {
                 zone.reverse.extend(records);
             }
         }
+        let self_index = self.assignments.swarm.as_ref().map(|swarm| swarm.self_index);
+        add_plain_containers(&mut zone, endpoints, self_index);
         if let Some(isolation) = Isolation::of(network) {
             zone.is_audited = isolation.audit;
             let isolation = isolation.with_gateway_clients(self.assignments);
@@ -290,6 +292,28 @@ fn add_service(zone: &mut Zone, service: &ServiceAssignment, tasks: &[&EndpointA
     }
     zone.reverse
         .extend(vips.into_iter().map(|vip| (vip, service.name.clone())));
+}
+
+/// Adds the names of plain containers to a zone that has those of services and tasks. Any worker can choose
+/// such a name. So if a service or task has it too, it leads to the container only on the container's node.
+fn add_plain_containers(zone: &mut Zone, endpoints: &[&EndpointAssignment], self_index: Option<u32>) {
+    let suffix = format!(".{}", key(&zone.name));
+    let is_taken = |name: String| {
+        let bare = name.strip_suffix(suffix.as_str()).unwrap_or(&name);
+        zone.names.contains_key(&name) || zone.names.contains_key(bare)
+    };
+    let mut accepted = Vec::new();
+    for &endpoint in endpoints.iter().filter(|endpoint| endpoint.service_id.is_empty()) {
+        let is_local = Some(endpoint.node_index) == self_index;
+        let names = endpoint
+            .names
+            .iter()
+            .filter(|name| is_local || !is_taken(key(name)));
+        accepted.extend(names.map(|name| (name, endpoint)));
+    }
+    for (name, endpoint) in accepted {
+        add_endpoints(zone, name, &[endpoint]);
+    }
 }
 
 fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointAssignment]) {

@@ -285,6 +285,27 @@ fn service_names_resolve_to_vip_and_tasks_name_to_tasks() {
 }
 
 #[test]
+fn a_plain_container_shares_a_taken_name_only_on_its_own_node() {
+    let names = ["shop_web", "www", "tasks.web", "box.w1", "web.app-name", "free"];
+    let container = EndpointAssignment {
+        names: names.map(String::from).to_vec(),
+        node_index: 2,
+        ..endpoint("a1", "app", "", "10.0.1.66")
+    };
+    for (self_index, expected) in [(1, &["free"][..]), (2, &names[..])] {
+        let mut assignments = app();
+        assignments.put(container.clone());
+        assignments.put(skep_model::SwarmAssignment {
+            self_index,
+            ..Default::default()
+        });
+        let table = table(&assignments, &BTreeMap::new());
+        let leads_there = |name: &&str| resolve(&table, "10.0.1.9", name).contains("10.0.1.66");
+        assert_eq!(Vec::from_iter(names.into_iter().filter(leads_there)), expected);
+    }
+}
+
+#[test]
 fn service_without_vip_resolves_to_tasks() {
     let table = table(&app(), &BTreeMap::new());
     assert_eq!(
