@@ -119,7 +119,9 @@ pub fn find(state: &ClusterState, observations: &Observations) -> Vec<HealthIssu
     found.extend(members(state).filter_map(node_is_down));
     found.extend(members(state).filter_map(node_reports_problem));
     found.extend(claims::refused(state).map(|(object, finding)| HealthIssue::new(&object, finding)));
-    let minor = claims::taken_names(state).into_iter();
+    let minor = claims::taken_names(state)
+        .into_iter()
+        .chain(claims::excluded_proxy(state));
     found.extend(minor.map(|(object, finding)| HealthIssue {
         is_minor: true,
         ..HealthIssue::new(&object, finding)

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use crate::assign::endpoints::{service_assignments, task_endpoints};
+use crate::network::deny_list::trusted_proxies;
 use crate::state::{ClusterState, node_name};
 use crate::swarm_summary::members;
 
@@ -120,4 +122,25 @@ fn swarm_names<'a>(
         }
     }
     all
+}
+
+/// Reports the first of the workers' further addresses that a range in `trusted-ips` would include. It may be
+/// a proxy's address. The gateway must exclude it anyway: if it is the worker's, containers can send from it.
+pub fn excluded_proxy(state: &ClusterState) -> Option<(String, Finding)> {
+    let entries: Vec<IpNet> = trusted_proxies(state).collect();
+    let is_excluded = |address: &IpNet| {
+        entries.iter().any(|entry| entry.contains(address)) && !entries.as_slice().contains(address)
+    };
+    let mut workers = members(state).filter(|node| node.raft_id == 0);
+    let (node, address) = workers.find_map(|node| {
+        let reported = node.description.as_ref()?.other_addresses.iter();
+        let mut addresses = reported.map(|address| IpNet::from(address.ip()));
+        Some((node, addresses.find(is_excluded)?.addr()))
+    })?;
+    let text = format!(
+        "the gateway does not trust {address} as a proxy, because node {} reports that address as its own",
+        node_name(node)
+    );
+    let remedy = "list the proxies' exact addresses in trusted-ips, instead of a range";
+    Some((node.id.to_string(), Finding::warning("trusted-ips", text, remedy)))
 }
