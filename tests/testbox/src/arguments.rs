@@ -4,8 +4,9 @@ pub const USAGE: &str = "usage: skep-testbox <command>
   serve [--port N] [--address ADDRESS]
                               HTTP and UDP echo on N (default 80): who am I, whom do I see; with '::' as address
                               it answers IPv6 clients, too
-  get URL [--count N] [--interval-ms N] [--timeout-ms N]
-                              N requests, one started every interval, until SIGTERM; one JSON line each
+  get URL [--count N] [--interval-ms N] [--timeout-ms N] [--proxy-for IPV4]
+                              N requests, one started every interval, until SIGTERM; one JSON line each. With
+                              --proxy-for, a PROXY header names that client
   stream URL --seconds N      read lines for N seconds; prints the longest gap
   udp ADDRESS:PORT [--count N] [--timeout-ms N] [--source-port N]
                               the same as get, one datagram each

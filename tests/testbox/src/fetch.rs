@@ -15,6 +15,8 @@ struct Target {
     address: SocketAddr,
     host: String,
     path: String,
+    /// Sent before the request.
+    preamble: String,
 }
 
 /// Parses `http://host[:port]/path`, with IPv6 addresses in brackets. A host that is not an address is
@@ -36,6 +38,7 @@ fn parse_url(url: &str) -> Result<Target, String> {
         address,
         host: host.to_string(),
         path: path.to_string(),
+        preamble: String::new(),
     })
 }
 
@@ -111,7 +114,11 @@ where
 
 /// `get URL`: HTTP requests on connections of their own.
 pub fn get(arguments: &Arguments<'_>) -> Result<(), String> {
-    let target = &parse_url(arguments.first()?)?;
+    let mut target = parse_url(arguments.first()?)?;
+    if let Some(client) = arguments.value("--proxy-for") {
+        target.preamble = format!("PROXY TCP4 {client} 192.0.2.1 4711 80\r\n");
+    }
+    let target = &target;
     schedule(arguments, |timeout| request(target, timeout))
 }
 
@@ -159,11 +166,12 @@ fn open(target: &Target, timeout: Duration) -> std::io::Result<TcpStream> {
     let mut connection = TcpStream::connect_timeout(&target.address, timeout)?;
     check_peer_address(connection.peer_addr()?, target.address)?;
     connection.set_write_timeout(Some(timeout))?;
-    write!(
-        connection,
-        "GET {} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
-        target.path, target.host
-    )?;
+    // One write, because a server may close the connection after the preamble.
+    let request = format!(
+        "{}GET {} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
+        target.preamble, target.path, target.host
+    );
+    connection.write_all(request.as_bytes())?;
     Ok(connection)
 }
 

@@ -132,6 +132,19 @@ impl Fixture {
             .with_context(|| output.to_string())
     }
 
+    /// Sends one request from a gateway's address. The gateway's image has no client, so another container
+    /// joins its network namespace.
+    pub fn request_as_gateway(&self, gateway: &swarm::TaskContainer, target: &str) -> Result<Reply> {
+        let line = format!(
+            "run --rm --network container:{} --entrypoint skep-testbox skep-test get http://{target}/ --timeout-ms 10000",
+            gateway.id
+        );
+        let output = self.node(gateway.node).engine(&Vec::from_iter(line.split(' ')))?;
+        client::replies(&output)?
+            .pop()
+            .with_context(|| output.to_string())
+    }
+
     /// Polls through every node until all respond with this status. Returns the last response.
     pub fn wait_for(&self, url: &str, status: u16) -> Result<Page> {
         // Each request may reach any gateway, so three responses do not show that all gateways know a change.

@@ -2,7 +2,10 @@
 //! address families.
 
 mod bridges;
+mod claimed_addresses;
 mod forged_dns;
+mod forged_proxy_header;
+mod gateway_ports;
 mod host_ports;
 mod scene;
 
@@ -14,4 +17,13 @@ pub const TESTS: &[Test<Fixture>] = &[
     slow("protected_ports_refuse_bridge_containers", bridges::run),
     slow("forged_dns_responses_open_no_address", forged_dns::run),
     slow("confined_containers_never_look_private", host_ports::run),
+    slow("containers_cannot_forge_a_proxy_header", forged_proxy_header::run),
+    slow(
+        "gateways_reach_only_routed_ports_in_both_families",
+        gateway_ports::run,
+    ),
+    slow(
+        "a_worker_gains_nothing_from_an_outside_address",
+        claimed_addresses::run,
+    ),
 ];

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::{client, until};
+use skep_tests::until;
 
 use super::{DEFAULT_TIMEOUT, Fixture, NETWORK, SITE, Stacks};
 
@@ -32,19 +32,7 @@ fn check_routed_ports(stacks: &Stacks<'_>, gateways: &[TaskContainer]) -> Result
             Ok(address.parse::<std::net::IpAddr>().ok())
         })?;
         for (target, expected) in &targets {
-            // The gateway's image has no client, so another container joins its network namespace.
-            let line = format!(
-                "run --rm --network container:{} --entrypoint skep-testbox skep-test get http://{target}/ --timeout-ms 10000",
-                gateway.id
-            );
-            let output = stacks
-                .fixture
-                .node(gateway.node)
-                .engine(&Vec::from_iter(line.split(' ')))?;
-            let error = client::replies(&output)?
-                .pop()
-                .with_context(|| output.to_string())?
-                .error;
+            let error = stacks.fixture.request_as_gateway(gateway, target)?.error;
             ensure!(error == *expected, "node {} to {target}: {error:?}", gateway.node);
         }
     }

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Reply;
-use skep_tests::{swarm, until};
+use skep_tests::swarm::{self, TaskContainer};
+use skep_tests::until;
 
 use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
@@ -109,6 +110,33 @@ impl<'a> Scene<'a> {
         let update = format!("service update --quiet --detach --label-add {label} {service}");
         docker(self.fixture, &update)?;
         self.fixture.node(1).wait_until_all_applied()
+    }
+
+    /// Waits until a task is on [`NETWORK`]. Returns its IPv4 and its IPv6 address there.
+    pub fn overlay_addresses(&self, task: &TaskContainer) -> Result<[IpAddr; 2]> {
+        let fields = "{{.IPAddress}} {{.GlobalIPv6Address}}";
+        let format =
+            format!(r#"{{{{with index .NetworkSettings.Networks "{NETWORK}"}}}}{fields}{{{{end}}}}"#);
+        let found = until("the task's addresses", DEFAULT_TIMEOUT, || {
+            let text = self
+                .fixture
+                .node(task.node)
+                .docker_ok(&["inspect", "--format", &format, &task.id])?;
+            let (v4, v6) = text.trim().split_once(' ').context("not on the network")?;
+            Ok(Some([v4.parse::<IpAddr>()?, v6.parse::<IpAddr>()?]))
+        });
+        Ok(found?.0)
+    }
+
+    /// Gives the server a route to its port 80, so that the gateways join [`NETWORK`]. Returns the gateways.
+    pub fn add_route(&self) -> Result<Vec<TaskContainer>> {
+        self.set_label(SERVER, "skep.http.port=80")?;
+        self.set_label(
+            SERVER,
+            "skep.http.routers.bypasses.rule=Host(`bypasses.policy.test`)",
+        )?;
+        self.fixture.wait_for("http://bypasses.policy.test/", 200)?;
+        swarm::containers(&self.fixture.cluster, "skep-gateway")
     }
 
     /// Sends one request from a container on the first node.
