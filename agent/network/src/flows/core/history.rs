@@ -85,6 +85,18 @@ fn merge_names(earlier: &[String], later: &[String]) -> Vec<String> {
     names
 }
 
+/// The newest flow with a named destination, by the destination's address.
+fn newest_named(kinds: &BTreeMap<String, Flow>) -> BTreeMap<&str, &Flow> {
+    let mut newest: BTreeMap<&str, &Flow> = BTreeMap::new();
+    for flow in kinds.values().filter(|flow| !flow.to.name.is_empty()) {
+        let known = newest.entry(flow.to.address.as_str()).or_insert(flow);
+        if known.at < flow.at {
+            *known = flow;
+        }
+    }
+    newest
+}
+
 #[derive(Debug, Default)]
 pub struct History {
     groups: BTreeMap<Group, BTreeMap<String, Flow>>,
@@ -125,22 +137,13 @@ impl History {
     }
 
     /// Adds flows, and returns whether one of them has a new kind or a new name.
-    pub fn add(&mut self, flows: Vec<Flow>, now: Timestamp) -> bool {
+    pub fn add(&mut self, mut flows: Vec<Flow>, now: Timestamp) -> bool {
+        self.restore_names(&mut flows);
         let mut has_new = false;
         for mut flow in flows {
             flow.packets = 0;
             flow.bytes = 0;
             let kinds = self.groups.entry(Group::of(&flow)).or_default();
-            // A restarted agent does not know the names that containers have resolved before.
-            if flow.to.name.is_empty()
-                && container(&flow.to).is_none()
-                && let Some(earlier) = kinds
-                    .values()
-                    .find(|earlier| !earlier.to.name.is_empty() && earlier.to.address == flow.to.address)
-            {
-                flow.to.name.clone_from(&earlier.to.name);
-                flow.to.other_names.clone_from(&earlier.to.other_names);
-            }
             let kind = kind(&flow);
             let known = kinds.get(&kind).map_or(&[][..], |known| &known.to.other_names);
             flow.to.other_names = merge_names(known, &flow.to.other_names);
@@ -149,6 +152,26 @@ impl History {
         }
         self.trim(now);
         has_new
+    }
+
+    /// Gives unnamed destinations the newest name that their address has in the flow's group. A restarted
+    /// agent does not know the names that containers have resolved before.
+    fn restore_names(&self, flows: &mut [Flow]) {
+        let mut named: BTreeMap<&Group, BTreeMap<&str, &Flow>> = BTreeMap::new();
+        for flow in flows {
+            let to = &flow.to;
+            if !to.name.is_empty() || to.address.is_empty() || container(to).is_some() {
+                continue;
+            }
+            let Some((group, kinds)) = self.groups.get_key_value(&Group::of(flow)) else {
+                continue;
+            };
+            let by_address = named.entry(group).or_insert_with(|| newest_named(kinds));
+            if let Some(earlier) = by_address.get(to.address.as_str()).copied() {
+                flow.to.name.clone_from(&earlier.to.name);
+                flow.to.other_names.clone_from(&earlier.to.other_names);
+            }
+        }
     }
 
     /// Removes the oldest flows of the largest groups, until [`MAX_KINDS`] are left.
@@ -285,6 +308,23 @@ mod tests {
         let mut history = History::default();
         history.add(vec![query(false), query(true)], 1);
         assert_eq!(history.since(0).flows.len(), 2);
+    }
+
+    #[test]
+    fn an_address_gets_the_newest_name_that_its_client_resolved() {
+        let named = |name: &str, at| {
+            let mut named = flow("web", 443, at);
+            named.to.name = name.to_string();
+            named
+        };
+        let mut history = History::default();
+        history.add(
+            vec![named("a.test", 1), named("b.test", 3), named("c.test", 2)],
+            3,
+        );
+        history.add(vec![flow("job", 80, 4), flow("web", 80, 4)], 4);
+        let names = history.since(4).flows.into_iter().map(|flow| flow.to.name);
+        assert_eq!(Vec::from_iter(names), ["", "b.test"]);
     }
 
     #[test]
