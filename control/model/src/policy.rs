@@ -51,6 +51,9 @@ pub struct WorkloadAssignment {
     /// Whether violations of `egress` are only reported.
     #[prost(bool, tag = "8")]
     pub audits_egress: bool,
+    /// Whether `egress` is the swarm's default. A node stores the default once for all its services.
+    #[prost(bool, tag = "9")]
+    pub has_default_egress: bool,
     /// Whether `name` refers to a plain container instead of a service.
     #[prost(bool, tag = "7")]
     pub is_container: bool,

@@ -8,6 +8,8 @@ use crate::Address;
 use crate::flow_state::TCP;
 
 const UDP: u8 = 17;
+/// The identity of the swarm's default egress rules.
+const DEFAULT_SUBJECT: u64 = 1;
 
 /// A bit of `InterfaceValue::policy` and `SourceValue::policy`: the endpoint has the flag
 /// [`crate::ENDPOINT_POLICY`].
@@ -80,6 +82,8 @@ impl Workload {
     /// The endpoint is on another node, which decides whether it may connect to the gateway. This flag is set
     /// only on isolated networks.
     pub const REMOTE: u32 = 1 << 17;
+    /// The endpoint's egress rules are the swarm's default. See [`Self::egress_subject`].
+    pub const DEFAULT_EGRESS: u32 = 1 << 20;
     /// The flags that make the data plane check and track the endpoint's traffic.
     pub const ANY_POLICY: u32 = Self::INGRESS_RULES
         | Self::EGRESS_RULES
@@ -94,13 +98,24 @@ impl Workload {
     pub const fn has(&self, flags: u32) -> bool {
         self.flags & flags != 0
     }
+
+    /// The identity under which the endpoint's egress rules are stored. All services with the swarm's default
+    /// share one copy of it. Resolved addresses always belong to the service itself.
+    #[inline(always)]
+    pub const fn egress_subject(&self) -> u64 {
+        if self.has(Self::DEFAULT_EGRESS) {
+            DEFAULT_SUBJECT
+        } else {
+            self.service
+        }
+    }
 }
 
 /// The key of `RULES`. The value is the allowed [`Ports`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub struct RuleKey {
-    /// The identity of the service that has the rule.
+    /// The identity of the service that has the rule, or [`Workload::egress_subject`] for an egress rule.
     pub subject: u64,
     /// For an ingress rule, the identity of a service or stack. For an egress rule, the identity of a DNS
     /// pattern, or one of this type's constants. See also [`Self::HOST_PORTS`].

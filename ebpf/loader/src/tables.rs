@@ -100,9 +100,9 @@ pub struct Policy {
     /// entry in the map `WORKLOADS`.
     pub unknown: BTreeSet<(u32, IpAddr)>,
     pub rules: BTreeMap<RuleKey, PortSet>,
-    /// The networks in egress rules, by the identity of the service.
+    /// The networks in egress rules, by [`Workload::egress_subject`].
     pub egress_networks: BTreeMap<(u64, IpNet), PortSet>,
-    /// The networks that egress rules exclude, by the identity of the service. Only those entries of
+    /// The networks that egress rules exclude, by the same subject. Only those entries of
     /// `egress_networks` that lie within such a network apply to it.
     pub egress_exclusions: BTreeSet<(u64, IpNet)>,
     pub restricted_ports: Vec<RestrictedPort>,

@@ -120,18 +120,16 @@ pub fn check_swarm(state: &ClusterState, spec: &ClusterSpec) -> Result<(), Rejec
     check_count(default, specs(state))
 }
 
-/// Checks the swarm's limit of rules. The data plane stores one copy of the default for each service.
+/// Checks the swarm's limit of rules. The data plane stores the default only once.
 fn check_count<'a>(
     default: DefaultRules<'_>,
     specs: impl Iterator<Item = &'a ServiceSpec>,
 ) -> Result<(), Rejection> {
     let entries = policy_rules::count_entries(default.rules);
-    let count: usize = specs
-        .map(|spec| count_rules(spec) + if uses_default(spec) { entries } else { 0 })
-        .sum();
+    let count = entries + specs.map(count_rules).sum::<usize>();
     if count > MAX_RULES {
         return Err(failed_precondition(format!(
-            "the swarm would have {count} network rules, the limit is {MAX_RULES}; the default egress rules count as {entries} for each service without its own"
+            "the swarm would have {count} network rules, the limit is {MAX_RULES}; the default egress rules count as {entries}"
         )));
     }
     Ok(())
@@ -145,6 +143,7 @@ pub fn local_workload(state: &ClusterState, spec: &ServiceSpec) -> WorkloadAssig
     {
         workload.egress = Some(default.rules.to_string());
         workload.audits_egress = default.audit;
+        workload.has_default_egress = true;
     }
     workload
 }

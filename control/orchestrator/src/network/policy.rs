@@ -126,6 +126,7 @@ pub fn public_workload(spec: &ServiceSpec) -> WorkloadAssignment {
         is_gateway: is_gateway(spec),
         ingress: spec.labels.get(INGRESS_LABEL).cloned(),
         egress: None,
+        has_default_egress: false,
         is_container: false,
         audits_ingress: audits(&spec.labels, INGRESS_LABEL),
         audits_egress: audits(&spec.labels, EGRESS_LABEL),

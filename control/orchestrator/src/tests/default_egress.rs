@@ -85,6 +85,8 @@ fn the_default_applies_to_services_without_own_rules() {
         );
         assert_eq!(task(&world, "plain").workload.unwrap().audits_egress, audit);
         assert!(!task(&world, "own").workload.unwrap().audits_egress);
+        let has_default = |name: &str| task(&world, name).workload.unwrap().has_default_egress;
+        assert_eq!(["plain", "own"].map(has_default), [true, false]);
     }
     let listed = default_egress::entries(&world.state).into_iter();
     let names: Vec<String> = listed.map(|entry| entry.name).collect();
@@ -128,21 +130,25 @@ fn an_enforced_default_has_no_silent_exceptions() {
 }
 
 #[test]
-fn the_default_counts_once_for_each_service() {
+fn the_default_counts_once_for_all_services() {
     let mut world = world();
     let addresses = (0..1024).map(|at| format!("10.0.{}.{}", at >> 8, at & 255));
     let many = addresses.collect::<Vec<_>>().join(",");
     assert_eq!(set_default(&mut world, &many, false), Ok(()));
-    for n in 0..16 {
+    for n in 0..20 {
         assert_eq!(
             try_apply(&mut world, create(on_overlay(&format!("s{n}")))),
             Ok(())
         );
     }
-    let error = try_apply(&mut world, create(on_overlay("last"))).unwrap_err();
+    let with_many = |name: &str| create(with_rules(on_overlay(name), &many));
+    for n in 0..15 {
+        assert_eq!(try_apply(&mut world, with_many(&format!("own{n}"))), Ok(()));
+    }
+    let error = try_apply(&mut world, with_many("last")).unwrap_err();
     assert!(error.contains("17408 network rules"), "{error}");
     assert_eq!(set_default(&mut world, "all", false), Ok(()));
-    assert_eq!(try_apply(&mut world, create(on_overlay("last"))), Ok(()));
+    assert_eq!(try_apply(&mut world, with_many("last")), Ok(()));
     let error = set_default(&mut world, &many, true).unwrap_err();
     assert!(error.contains("17408 network rules"), "{error}");
 }

@@ -62,12 +62,12 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
 }
 
 /// Fills `contents.workloads`. The endpoints of a removed service keep the entries that they have in the
-/// kernel's map. Returns the identities of these removed services.
+/// kernel's map. Returns the subjects of the rules that only these endpoints use.
 fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> BTreeSet<u64> {
     let listed = policy.workloads.iter();
     let listed = listed.map(|(&(network, ip), workload)| (endpoint_key(network, ip), *workload));
     let mut workloads: BTreeMap<EndpointKey, Workload> = listed.collect();
-    let known: BTreeSet<u64> = workloads.values().map(|workload| workload.service).collect();
+    let known: BTreeSet<u64> = workloads.values().flat_map(subjects).collect();
     let mut retained = BTreeSet::new();
     for &(network, ip) in &policy.unknown {
         let key = endpoint_key(network, ip);
@@ -75,7 +75,7 @@ fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) 
             && is_same_endpoint(contents, actual, &key)
         {
             workloads.insert(key, *workload);
-            retained.insert(workload.service);
+            retained.extend(subjects(workload));
         }
     }
     let with_policy = workloads
@@ -90,6 +90,11 @@ fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) 
     }
     contents.workloads = workloads;
     &retained - &known
+}
+
+/// The identities under which a workload's rules are stored.
+fn subjects(workload: &Workload) -> [u64; 2] {
+    [workload.service, workload.egress_subject()]
 }
 
 /// Whether the kernel's map already has this endpoint, with the same kind, node and interface.

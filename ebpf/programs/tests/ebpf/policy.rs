@@ -2,6 +2,7 @@
 //! compares random rules with a reference model.
 
 mod audit;
+mod default_egress;
 mod exclusions;
 mod gateway;
 mod model;

@@ -280,25 +280,35 @@ fn endpoints<'a>(
 /// flags of its networks.
 fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
     let [service, stack] = identities(owner);
-    let mut allow = |peer, ports| {
-        let key = RuleKey {
-            subject: service,
-            peer,
-        };
+    let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
+    let workload = Workload {
+        service,
+        stack,
+        flags: flag(owner.ingress.is_some(), Workload::INGRESS_RULES)
+            | flag(owner.egress.is_some(), Workload::EGRESS_RULES)
+            | flag(owner.has_default_egress, Workload::DEFAULT_EGRESS)
+            | flag(owner.audits_ingress, Workload::INGRESS_AUDIT)
+            | flag(owner.audits_egress, Workload::EGRESS_AUDIT)
+            | flag(owner.is_gateway, Workload::GATEWAY),
+        pad: 0,
+    };
+    let mut allow = |subject, peer, ports| {
+        let key = RuleKey { subject, peer };
         policy.rules.entry(key).or_default().insert(ports);
     };
     for (peer, ports) in ingress_rules(owner) {
-        allow(peer, ports);
+        allow(service, peer, ports);
     }
+    let subject = workload.egress_subject();
     let mut allow_network = |network, ports| {
-        let key = (service, network);
+        let key = (subject, network);
         policy.egress_networks.entry(key).or_default().insert(ports);
     };
     for (destination, ports) in egress_rules(owner) {
         match destination {
-            Destination::Gateway => allow(RuleKey::GATEWAY, ports),
-            Destination::Internet => allow(RuleKey::INTERNET, ports),
-            Destination::Name(pattern) => allow(pattern_identity(&pattern), ports),
+            Destination::Gateway => allow(subject, RuleKey::GATEWAY, ports),
+            Destination::Internet => allow(subject, RuleKey::INTERNET, ports),
+            Destination::Name(pattern) => allow(subject, pattern_identity(&pattern), ports),
             Destination::Network(network) => allow_network(network, ports),
             Destination::All => {
                 for network in policy_rules::ALL_NETWORKS {
@@ -306,22 +316,12 @@ fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
                 }
             }
             Destination::Excluded(exclusion) => {
-                let keys = exclusion.networks().into_iter().map(|network| (service, network));
+                let keys = exclusion.networks().into_iter().map(|network| (subject, network));
                 policy.egress_exclusions.extend(keys);
             }
         }
     }
-    let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
-    Workload {
-        service,
-        stack,
-        flags: flag(owner.ingress.is_some(), Workload::INGRESS_RULES)
-            | flag(owner.egress.is_some(), Workload::EGRESS_RULES)
-            | flag(owner.audits_ingress, Workload::INGRESS_AUDIT)
-            | flag(owner.audits_egress, Workload::EGRESS_AUDIT)
-            | flag(owner.is_gateway, Workload::GATEWAY),
-        pad: 0,
-    }
+    workload
 }
 
 /// Returns the identities (name hashes) that may connect to the workload, each with the allowed ports. The

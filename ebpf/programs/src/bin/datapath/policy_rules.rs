@@ -87,7 +87,13 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     if scratch.policy.server.has(Workload::GATEWAY) {
         // That rule overrides the network's isolation. Only the client's node knows it.
         if scratch.policy.client.has(Workload::REMOTE)
-            || (has_egress_rules && allows(scratch, scratch.policy.client.service, RuleKey::GATEWAY, port))
+            || (has_egress_rules
+                && allows(
+                    scratch,
+                    scratch.policy.client.egress_subject(),
+                    RuleKey::GATEWAY,
+                    port,
+                ))
         {
             return egress;
         }
@@ -159,8 +165,11 @@ global! {
 
 #[inline(always)]
 fn find_egress_rule<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
-    let service = scratch.policy.client.service;
     scratch.policy.prefix = Key::new(EgressKey::BITS, scratch.policy.destination);
+    // Replace the key's subject, and keep its inversion for IPv6.
+    let client = &scratch.policy.client;
+    scratch.policy.prefix.data.subject =
+        scratch.policy.destination.subject ^ client.service ^ client.egress_subject();
     if let Some(ports) = EGRESS_NETWORKS.get(&scratch.policy.prefix) {
         if ports.contains(scratch.packet.headers.protocol, port as u16) {
             return 1;
@@ -169,7 +178,12 @@ fn find_egress_rule<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
             return EXCLUDED;
         }
     }
-    let is_allowed = allows(scratch, service, RuleKey::INTERNET, port);
+    let is_allowed = allows(
+        scratch,
+        scratch.policy.client.egress_subject(),
+        RuleKey::INTERNET,
+        port,
+    );
     let address = &scratch.policy.destination.address;
     u32::from(is_allowed && is_public(*address) && !is_swarm_address(&scratch.network, address))
 }
@@ -181,9 +195,9 @@ global! {
 
 #[inline(always)]
 fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
-    let service = scratch.policy.client.service;
+    let subject = scratch.policy.client.egress_subject();
     // An open connection stays allowed after its resolved address expires, but not after its rule is removed.
-    if scratch.policy.pattern != 0 && allows(scratch, service, scratch.policy.pattern, port) {
+    if scratch.policy.pattern != 0 && allows(scratch, subject, scratch.policy.pattern, port) {
         return 1;
     }
     let Some(resolved) = (unsafe { RESOLVED.get(&scratch.policy.destination) }) else {
@@ -194,7 +208,7 @@ fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     }
     for at in 0..resolved.patterns.len() {
         let pattern = resolved.patterns[at];
-        if pattern != 0 && allows(scratch, service, pattern, port) {
+        if pattern != 0 && allows(scratch, subject, pattern, port) {
             scratch.policy.pattern = pattern;
             return 1;
         }
