@@ -163,7 +163,8 @@ impl PortRange {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Ports {
-    pub ranges: [PortRange; MAX_PORT_RANGES],
+    /// While a rule changes, its entry holds both the old and the new ranges.
+    pub ranges: [PortRange; 2 * MAX_PORT_RANGES],
 }
 
 impl Ports {
@@ -196,7 +197,7 @@ impl Ports {
             UDP => PortRange::UDP,
             _ => PortRange::OTHER,
         };
-        let mut ranges = self.ranges.iter();
+        let mut ranges = self.ranges.iter().take_while(|range| range.protocols != 0);
         ranges.any(|range| range.protocols & bit != 0 && range.first <= port && port <= range.last)
     }
 }
@@ -295,7 +296,7 @@ pub fn is_public(address: Address) -> bool {
 }
 
 const _: () = assert!(size_of::<Workload>() == 24);
-const _: () = assert!(size_of::<Ports>() == 96);
+const _: () = assert!(size_of::<Ports>() == 192);
 const _: () = assert!(size_of::<EgressKey>() == 24);
 const _: () = assert!(size_of::<ResolvedValue>() == 136);
 const _: () = assert!(size_of::<ViolationKey>() == 24);

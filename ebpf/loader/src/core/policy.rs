@@ -187,11 +187,11 @@ fn egress_networks(policy: &Policy) -> EgressNetworks {
 
 /// Only the first [`MAX_PORT_RANGES`] ranges are kept. The ports of further ranges stay closed.
 fn to_ports(set: &PortSet) -> Ports {
-    let mut ranges = [PortRange::default(); MAX_PORT_RANGES];
+    let mut ranges = Ports::default().ranges;
     if set.contains(&PortRange::ALL) {
         ranges[0] = PortRange::ALL;
     } else {
-        for (slot, range) in ranges.iter_mut().zip(set) {
+        for (slot, range) in ranges.iter_mut().zip(set).take(MAX_PORT_RANGES) {
             *slot = *range;
         }
     }

@@ -45,7 +45,8 @@ fn longest_match(networks: &EgressNetworks, (length, mut key): (u32, EgressKey))
     networks.get(&(u64::BITS, key))
 }
 
-/// If the ranges do not fit into one entry, the new ones take precedence.
+/// An entry has space for the ranges of two rules. If a failed sync has left more, the new ones take
+/// precedence.
 fn union(new: Option<&Ports>, old: Option<&Ports>) -> Ports {
     let mut both = Ports::default();
     let mut sides = new.into_iter().chain(old);
@@ -63,7 +64,7 @@ fn union(new: Option<&Ports>, old: Option<&Ports>) -> Ports {
 
 #[cfg(test)]
 mod tests {
-    use skep_ebpf_common::{Address, PortRange};
+    use skep_ebpf_common::{Address, MAX_PORT_RANGES, PortRange};
 
     use super::*;
 
@@ -92,6 +93,18 @@ mod tests {
             table(&[80, 443, 22])
         );
         assert_eq!(rules(&table(&[80]), &table(&[80])), table(&[80]));
+    }
+
+    #[test]
+    fn two_full_rules_can_swap_their_ports() {
+        let all = Vec::from_iter(1..=2 * MAX_PORT_RANGES as u16);
+        let (low, high) = all.split_at(MAX_PORT_RANGES);
+        let key = |peer| RuleKey { subject: 1, peer };
+        let old = BTreeMap::from([(key(1), ports(low)), (key(2), ports(high))]);
+        let new = BTreeMap::from([(key(1), ports(high)), (key(2), ports(low))]);
+        for entry in rules(&old, &new).values() {
+            assert!(all.iter().all(|port| entry.contains(6, *port)), "{entry:?}");
+        }
     }
 
     #[test]
