@@ -7,8 +7,10 @@
 //! flows. `uplink_map` lists the interfaces on which outside traffic arrives. `link_local` adds the
 //! containers' link-local addresses, and `multicast` lists the receivers of broadcast and multicast.
 //! `resolved_addresses` shares the map of resolved addresses among services. `policy_transition` keeps
-//! allowed traffic flowing while rules are replaced.
+//! allowed traffic flowing while rules are replaced. `accepted_connections` makes flows for the connections
+//! that are older than the policy.
 
+pub mod accepted_connections;
 pub mod backend_rows;
 pub mod btf_fallback;
 pub mod diff;

@@ -8,6 +8,7 @@
 //! - `flows` counts and expires flows.
 //! - `liveness` records dead nodes, and the active node of each floating IP.
 //! - `policy` admits resolved addresses, and counts violations.
+//! - `older_connections` tracks the connections that are older than the policy.
 //! - `socket_programs` lets local processes reach published ports.
 //! - `flow_sampling` samples packets for `skep flows`.
 //! - `flow_history` reads the kinds of traffic for `skep flows --since`.
@@ -21,6 +22,7 @@ mod flow_history;
 mod flow_sampling;
 mod flows;
 mod liveness;
+mod older_connections;
 mod policy;
 mod previous_layout;
 mod published_ports;

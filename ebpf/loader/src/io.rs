@@ -19,5 +19,6 @@ pub mod packet_socket;
 mod program_cache;
 pub mod program_loader;
 pub mod raw_map;
+pub mod tcp_sockets;
 pub mod test_run;
 pub mod typed_map;

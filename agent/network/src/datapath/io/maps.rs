@@ -11,8 +11,10 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 
 use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
+use crate::core::endpoint::Endpoints;
 use crate::core::ports::group_by_cause;
 use crate::core::problems::Problems;
+use crate::datapath::io::older_connections::OlderConnections;
 use crate::datapath::io::queries::Query;
 use crate::links::io::netlink::Links;
 use crate::links::io::node_links::NodeLinks;
@@ -28,6 +30,7 @@ pub struct DataPlane {
     routes: watch::Sender<Arc<FlowRoutes>>,
     /// The nodes' liveness at the last sync.
     alive: BTreeMap<u32, bool>,
+    older_connections: OlderConnections,
 }
 
 impl DataPlane {
@@ -40,6 +43,7 @@ impl DataPlane {
             datapath,
             links,
             alive: BTreeMap::new(),
+            older_connections: OlderConnections::default(),
         })
     }
 
@@ -99,6 +103,12 @@ impl DataPlane {
         );
         problems.extend(report.sockets.iter().map(ToString::to_string));
         handle_attach_failures(report.failed, tables, links, problems).await
+    }
+
+    /// Adds flows for the connections that are older than their server's first rule. Call it after
+    /// [`Self::sync`].
+    pub fn track_older_connections(&mut self, locals: &Endpoints, problems: &mut Problems) {
+        block_in_place(|| self.older_connections.sync(&self.datapath, locals, problems));
     }
 
     pub fn respond(&mut self, query: Query) {

@@ -185,7 +185,7 @@ pub const STEPS: &[StepSpec] = &[
     // endpoint or a port never appears before its rules. `Placements` has MAC addresses that the maps
     // contain.
     step(Step::Maps, "the eBPF maps")
-        .reads(&[Tables, Health, Programs, Placements, Timer]),
+        .reads(&[Tables, Health, Endpoints, Programs, Placements, Timer]),
     // `Dns`, `Gateway` and `Zones` come after `Maps`, so that a new address works when clients learn it. They
     // do not need `Maps`, because they must still stop handing out the addresses that are gone.
     step(Step::Dns, "the containers' DNS")

@@ -329,7 +329,9 @@ impl NetworkReconciler {
         let tables = self.values.tables.read(run);
         let alive = &self.values.health.read(run).alive;
         let synced = data_plane.sync(tables, alive, self.driver.links(), &mut run.problems);
-        synced.await.map_err(|error| match error {
+        let synced = synced.await;
+        data_plane.track_older_connections(self.values.endpoints.read(run), &mut run.problems);
+        synced.map_err(|error| match error {
             NetworkError::NotAttached { .. } => StepError::Incomplete(error.to_string()),
             error => error.into(),
         })

@@ -5,23 +5,31 @@ use std::net::{IpAddr, Ipv6Addr, TcpListener, TcpStream};
 use skep_ebpf_loader::*;
 
 use super::{
-    BLOG, DB, DB_PORT, DB_VIP, WEB, address, address_v6, assert_reset, frame, lab, protect_db, send,
-    set_flags, transfer,
+    BLOG, DB, DB_PORT, DB_VIP, WEB, address, address_v6, allow, assert_reset, frame, identity, lab,
+    protect_db, send, set_flags, transfer,
 };
 use crate::lab::Lab;
 use crate::packets::{ACK, Frame, RST, SYN, TCP};
 use crate::single_packets::OUTSIDE;
-use crate::workloads::IO_TIMEOUT;
+use crate::workloads::{APP, IO_TIMEOUT};
 
 /// A server port in the range of ephemeral ports.
 const GRPC_PORT: u16 = 50_051;
 
 /// Connects to each address of `DB`, starting with its VIP. Returns the client's and the server's ends.
 fn connect_to_db(lab: &Lab, client: usize, port: u16) -> [[TcpStream; 2]; 3] {
+    connect_to(lab, client, &listen(lab, port))
+}
+
+fn listen(lab: &Lab, port: u16) -> TcpListener {
     let listener = lab.containers[DB]
         .space
         .run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)));
-    let listener = listener.expect("listen");
+    listener.expect("listen")
+}
+
+fn connect_to(lab: &Lab, client: usize, listener: &TcpListener) -> [[TcpStream; 2]; 3] {
+    let port = listener.local_addr().expect("an address").port();
     [
         IpAddr::V4(DB_VIP),
         IpAddr::V4(address(DB)),
@@ -52,6 +60,43 @@ fn isolation_keeps_the_connections_of_the_gateway_and_resets_both_ends_of_others
     }
     for [client, server] in forbidden.iter().flatten() {
         assert_reset(client, server);
+    }
+}
+
+/// `DB` may connect to its clients, so the packets alone do not show that `BLOG`'s connections are forbidden.
+#[test]
+fn the_servers_sockets_reveal_a_forbidden_connection_between_high_ports() {
+    for db_node in [0, 1] {
+        let mut lab = lab(Lab::new(2), db_node);
+        lab.sync();
+        let listener = listen(&lab, GRPC_PORT);
+        let [allowed, client_sends, server_sends] =
+            [WEB, BLOG, BLOG].map(|client| connect_to(&lab, client, &listener));
+        set_flags(&mut lab, DB, Workload::INGRESS_RULES);
+        allow(&mut lab, DB, identity(WEB), GRPC_PORT);
+        lab.sync();
+        let accepted = lab.containers[DB]
+            .space
+            .run(accepted_connections)
+            .expect("sockets");
+        let servers = [IpAddr::V4(address(DB)), IpAddr::V6(address_v6(DB))];
+        lab.nodes[db_node].with(|d| {
+            assert!(d.is_tracked_late(APP, servers[0]));
+            d.track_connections(APP, &servers, &accepted).expect("flows");
+        });
+        for [client, server] in &allowed {
+            transfer(server, client);
+            transfer(client, server);
+        }
+        for [client, server] in &server_sends {
+            assert_reset(server, client);
+        }
+        // Only the server's node has the flows, and it resets only when its own container sends.
+        if db_node == 0 {
+            for [client, server] in &client_sends {
+                assert_reset(client, server);
+            }
+        }
     }
 }
 
