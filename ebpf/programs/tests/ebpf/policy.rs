@@ -5,6 +5,7 @@ mod audit;
 mod default_egress;
 mod exclusions;
 mod gateway;
+mod ingress_sequences;
 mod model;
 mod refused;
 mod resets;

@@ -1,9 +1,10 @@
 //! Compares the eBPF programs with a model, for a random sequence of rule changes, DNS responses, idle times
 //! and packets. The model's decisions depend only on the current rules. So the test fails if a change of
-//! rules disturbs traffic that both the old and the new rules allow.
+//! rules disturbs traffic that both the old and the new rules allow. This file covers egress rules, and
+//! `ingress_sequences.rs` covers ingress rules.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -12,7 +13,7 @@ use proptest::test_runner::TestRunner;
 use skep_ebpf_loader::*;
 
 use super::resolved::stay_idle;
-use super::{WEB, allow, frame, identity, lab, send, set_flags};
+use super::{WEB, address_v6, allow, frame, identity, lab, send, set_flags};
 use crate::lab::Lab;
 use crate::packets::{ACK, Frame, RST, SYN, TCP, UDP};
 
@@ -81,13 +82,39 @@ impl Model {
     }
 }
 
-fn server_address(server: usize) -> Ipv4Addr {
-    Ipv4Addr::new(198, 51, 100, 7 + server as u8)
+fn server_address(server: usize, is_ipv6: bool) -> IpAddr {
+    match is_ipv6 {
+        true => Ipv6Addr::new(0x2001, 0xdb8, 0x98, 0, 0, 0, 0, 7 + server as u16).into(),
+        false => Ipv4Addr::new(198, 51, 100, 7 + server as u8).into(),
+    }
+}
+
+/// Like [`frame`], for both IP versions and without data. The programs do not verify the checksum.
+pub fn packet(from: usize, source_port: u16, to: IpAddr, port: u16, protocol: u8, flags: u8) -> Vec<u8> {
+    let to_v4 = match to {
+        IpAddr::V4(to) => to,
+        IpAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
+    };
+    let mut bytes = Frame {
+        payload: Vec::new(),
+        ..frame(from, source_port, to_v4, port, protocol, flags)
+    }
+    .bytes();
+    if let IpAddr::V6(to) = to {
+        let length = (bytes.len() - 34) as u8;
+        let head = [0x86, 0xdd, 0x60, 0, 0, 0, 0, length, protocol, 64];
+        bytes.splice(
+            12..34,
+            [&head[..], &address_v6(from).octets(), &to.octets()].concat(),
+        );
+    }
+    bytes
 }
 
 /// The kernel and the model, side by side.
 struct Run {
     lab: Lab,
+    is_ipv6: bool,
     resolved: ResolvedAddresses,
     model: Model,
     /// The open TCP connections, each with its client port.
@@ -97,12 +124,9 @@ struct Run {
 
 impl Run {
     fn transmit(&mut self, client_port: u16, connection: Connection, flags: u8) -> Option<DropReason> {
-        let to = server_address(connection.server);
-        let packet = Frame {
-            payload: Vec::new(),
-            ..frame(WEB, client_port, to, connection.port, connection.protocol, flags)
-        };
-        send(&mut self.lab, WEB, &packet.bytes())
+        let to = server_address(connection.server, self.is_ipv6);
+        let bytes = packet(WEB, client_port, to, connection.port, connection.protocol, flags);
+        send(&mut self.lab, WEB, &bytes)
     }
 
     fn set_rules(&mut self, rules: Vec<(u64, u16)>) {
@@ -116,7 +140,7 @@ impl Run {
 
     /// Writes what the node's DNS server writes for a response.
     fn resolve(&mut self, name: [u64; 2], server: usize) {
-        let (service, ip) = (identity(WEB), server_address(server).into());
+        let (service, ip) = (identity(WEB), server_address(server, self.is_ipv6));
         let now = Datapath::now().expect("a clock");
         for (pattern, _) in self.model.rules.iter().filter(|(peer, _)| name.contains(peer)) {
             self.resolved.admit(service, *pattern, ip, 1, now).expect("admit");
@@ -163,12 +187,28 @@ impl Run {
 
 #[test]
 fn random_sequences_decide_like_the_model() {
+    compare(lab(Lab::with_passive_peer(), 0), false);
+}
+
+#[test]
+fn random_sequences_decide_like_the_model_for_ipv6() {
     let mut lab = lab(Lab::with_passive_peer(), 0);
+    lab.enable_ipv6();
+    // The programs refuse IPv6 that the host would not forward.
+    let host = &lab.nodes[0].space;
+    host.run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1"))
+        .expect("forwarding");
+    host.ip("route add 2001:db8:98::/64 dev eth0");
+    compare(lab, true);
+}
+
+fn compare(mut lab: Lab, is_ipv6: bool) {
     set_flags(&mut lab, WEB, Workload::EGRESS_RULES);
     lab.sync();
     let resolved = lab.nodes[0].with(|d| d.resolved_addresses()).expect("a map");
     let mut run = Run {
         lab,
+        is_ipv6,
         resolved,
         model: Model::default(),
         open: Vec::new(),
