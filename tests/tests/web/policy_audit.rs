@@ -1,5 +1,5 @@
 //! Tests the way from audit mode to enforced network policy: observes three stacks, applies the suggested
-//! labels, and enforces them.
+//! labels, and enforces them. Also tests the history of that traffic.
 
 use std::collections::BTreeMap;
 
@@ -85,6 +85,7 @@ impl<'a> Stacks<'a> {
             ensure!(labels == self.expected_labels(), "{labels:#?}");
             Ok(Some(labels))
         })?;
+        self.check_history(&labels)?;
 
         for (service, labels) in &labels {
             self.set_labels(service, labels)?;
@@ -185,6 +186,64 @@ impl<'a> Stacks<'a> {
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })?;
+        Ok(self.parse_labels(&output))
+    }
+
+    /// Checks that the history yields the `live` suggestion, also after a restart, and that it can be turned
+    /// off. Only the second node records what `WIKI` sends.
+    fn check_history(&self, live: &Labels) -> Result<()> {
+        self.wait_for_recorded_labels(live).context("before a restart")?;
+        self.restart_second_agent(&[])?;
+        self.wait_for_recorded_labels(live).context("after a restart")?;
+
+        let while_off = self
+            .restart_second_agent(&["--flow-history", "false"])
+            .and_then(|()| {
+                until("the traffic, and a warning", DEFAULT_TIMEOUT, || {
+                    self.send_traffic()?;
+                    let output = self.fixture.node(1).skep_output(&["flows", "--since", "1h"])?;
+                    let warning = "node node2: the setting flow-history is off";
+                    ensure!(output.stderr.contains(warning), "{}", output.stderr);
+                    Ok(Some(()))
+                })
+            });
+        self.restart_second_agent(&[])?;
+        while_off?;
+        // The node has deleted its history, and has recorded nothing meanwhile.
+        let mut without_wiki = live.clone();
+        for (service, label) in [(WEB, "from"), (STATS, "from"), (WIKI, "egress")] {
+            let key = format!("skep.network.{label}=");
+            let labels = without_wiki.get_mut(service).context("no labels")?;
+            let entry = labels.iter_mut().find(|entry| entry.starts_with(&key));
+            *entry.context("no label")? = format!("{key}none");
+        }
+        self.wait_for_recorded_labels(&without_wiki)
+            .context("after the history was off")
+    }
+
+    fn restart_second_agent(&self, options: &[&str]) -> Result<()> {
+        self.fixture.node(2).set_agent_options(options)?;
+        self.fixture.node(2).restart_agent()?;
+        self.fixture.wait_until_settled()
+    }
+
+    /// Waits until all nodes contribute their history, and it yields these labels. Sends no traffic.
+    fn wait_for_recorded_labels(&self, expected: &Labels) -> Result<()> {
+        let recorded = until("the labels from the history", DEFAULT_TIMEOUT, || {
+            let output = self
+                .fixture
+                .node(1)
+                .skep_output(&["flows", "--suggest", "--since", "1h"])?;
+            ensure!(!output.stderr.contains("is missing"), "{}", output.stderr);
+            let labels = self.parse_labels(&output.ok()?);
+            ensure!(labels == *expected, "{labels:#?}");
+            Ok(Some(()))
+        });
+        recorded.map(drop)
+    }
+
+    /// Reads the labels of this test's services from the output of `skep flows --suggest`.
+    fn parse_labels(&self, output: &str) -> Labels {
         let mut labels = Labels::new();
         for block in output.split("\n\n") {
             let service = block.lines().find_map(|line| line.strip_prefix("# "));
@@ -195,7 +254,7 @@ impl<'a> Stacks<'a> {
             let pairs = pairs.map(|(key, value)| format!("{key}={}", value.trim_matches('"')));
             labels.insert(service.to_string(), pairs.collect());
         }
-        Ok(labels)
+        labels
     }
 
     fn set_labels(&self, service: &str, labels: &[String]) -> Result<()> {
