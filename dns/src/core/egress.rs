@@ -7,13 +7,18 @@ use hickory_proto::rr::{Name, RData, Record};
 
 /// The max number of CNAME records that are followed.
 const MAX_ALIASES: usize = 16;
-/// The metadata services of AWS and Google Cloud over IPv6. Their IPv4 addresses are link-local.
-const METADATA_V6: [[u16; 8]; 2] = [
+/// The metadata services of Scaleway, Akamai, AWS and Google Cloud over IPv6. Their IPv4 addresses are
+/// link-local. `control/model/src/egress_exclusion.rs` lists the same services.
+const METADATA_V6: [[u16; 8]; 4] = [
+    [0xfd00, 0x42, 0, 0, 0, 0, 0, 0x42],
+    [0xfd00, 0xa9fe, 0xa9fe, 0, 0, 0, 0, 1],
     [0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254],
     [0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254],
 ];
 /// The metadata services of Alibaba Cloud and Azure.
 const METADATA_V4: [[u8; 4]; 2] = [[100, 100, 100, 200], [168, 63, 129, 16]];
+/// The first segments of NAT64's well-known prefix, 64:ff9b::/96 (RFC 6052).
+const NAT64: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 
 /// The DNS part of a container's egress rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,6 +86,10 @@ pub(crate) fn addresses(name: &Name, answers: &[Record]) -> Vec<(IpAddr, u32)> {
 fn is_host_service(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_loopback() || METADATA_V4.contains(&v4.octets()),
+        IpAddr::V6(v6) if v6.segments().starts_with(&NAT64) => {
+            let [.., a, b, c, d] = v6.octets();
+            is_host_service(IpAddr::from([a, b, c, d]))
+        }
         IpAddr::V6(v6) => {
             v6.is_unicast_link_local() || v6.is_loopback() || METADATA_V6.contains(&v6.segments())
         }
@@ -111,6 +120,15 @@ mod tests {
         ] {
             assert!(!egress.may_forward(name), "{name}");
         }
+    }
+
+    #[test]
+    fn no_name_opens_a_metadata_service_over_ipv6() {
+        let is_closed = |text: &str| is_host_service(text.parse().unwrap());
+        for address in ["fd00:42::42", "fd00:a9fe:a9fe::1", "64:ff9b::169.254.169.254"] {
+            assert!(is_closed(address), "{address}");
+        }
+        assert!(!is_closed("64:ff9b::192.0.2.1"));
     }
 
     #[test]
