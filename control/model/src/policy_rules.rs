@@ -140,6 +140,7 @@ fn parse_list<Peer>(
     if text.trim() == NONE {
         return Ok(Vec::new());
     }
+    check_port_lists(text)?;
     let parse_rule = |entry: &str| {
         let (peer, ports) = split_ports(entry.trim());
         if peer.is_empty() {
@@ -171,6 +172,23 @@ fn parse_list<Peer>(
         ));
     }
     Ok(rules)
+}
+
+/// Refuses a list of ports such as `web:80,443`, in which `443` would be read as a peer.
+fn check_port_lists(text: &str) -> Result<(), String> {
+    let entries = text.split(',').map(str::trim);
+    for (previous, entry) in entries.clone().zip(entries.skip(1)) {
+        if let Some(peer) = split_ports(previous)
+            .1
+            .and_then(|ports| previous.strip_suffix(ports))
+            && parse_ports(entry).is_ok()
+        {
+            return Err(format!(
+                "'{entry}' is only a port; write {previous},{peer}{entry}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Splits an entry into its peer and its ports. An IPv6 peer needs brackets to have ports.
@@ -210,6 +228,11 @@ fn is_object_name(name: &str) -> bool {
 }
 
 fn parse_source(text: &str) -> Result<Source, String> {
+    if [ALL, "internet"].contains(&text) {
+        return Err(format!(
+            "'{text}' is valid only in egress rules; to let everybody connect, remove this label"
+        ));
+    }
     if let Some(name) = text
         .strip_prefix("container/")
         .filter(|name| is_object_name(name))

@@ -10,7 +10,7 @@ mod table;
 mod tests;
 mod value;
 
-use skep_model::{Labels, Nanos, ServiceSpec};
+use skep_model::{EGRESS_LABEL, INGRESS_LABEL, Labels, Nanos, ServiceSpec};
 use strsim::osa_distance;
 
 use crate::gateway::{is_gateway, starts_with_ignore_case};
@@ -23,6 +23,14 @@ const PREFIX: &str = "skep.";
 const MAX_SUGGESTION_KEY_LEN: usize = 128;
 /// The max number of labels in the warnings about one object.
 const MAX_WARNINGS: usize = 5;
+/// Other words for the directions of network policy. The most similar key would have another meaning.
+const SYNONYMS: [(&str, &str); 5] = [
+    ("skep.network.allow", INGRESS_LABEL),
+    ("skep.network.in", INGRESS_LABEL),
+    ("skep.network.ingress", INGRESS_LABEL),
+    ("skep.network.out", EGRESS_LABEL),
+    ("skep.network.to", EGRESS_LABEL),
+];
 
 fn find(key: &str) -> Option<&'static Label> {
     LABELS.iter().find(|label| match label.name.strip_suffix('*') {
@@ -132,6 +140,9 @@ fn suggestion(key: &str) -> Option<String> {
         return None;
     }
     let key = key.to_ascii_lowercase();
+    if let Some((_, label)) = SYNONYMS.iter().find(|(synonym, _)| *synonym == key) {
+        return Some(label.to_string());
+    }
     let name_and_option = key.splitn(4, '.').nth(3).unwrap_or("NAME.OPTION");
     let candidate = LABELS
         .iter()

@@ -28,6 +28,12 @@ fn invalid_key_gets_a_suggestion() {
             "skep.http.router.a.rule=x",
             "mean skep.http.routers.a.rule?",
         ),
+        (Scope::Service, "skep.network.out=x", "mean skep.network.egress?"),
+        (
+            Scope::Service,
+            "skep.network.ingress=x",
+            "mean skep.network.from?",
+        ),
         (Scope::Service, "skep.something=x", "docs/reference/labels.md"),
         (Scope::Service, "skep.docker-socket=engine", "--container-label"),
         (

@@ -47,6 +47,10 @@ fn errors_name_the_entry() {
         ("web:80/sctp", "'80/sctp' is not a port"),
         ("10.0.0.1", "skep.ingress.allow"),
         ("shop_*", "stack/NAME"),
+        ("web:80,443", "write web:80,web:443"),
+        ("db, web:80, 53/udp", "write web:80,web:53/udp"),
+        ("all", "remove this label"),
+        ("web,internet:443", "remove this label"),
     ] {
         let error = parse_ingress(text).unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
@@ -55,6 +59,7 @@ fn errors_name_the_entry() {
     for (text, expected) in [
         ("internt", "'internt' is not internet"),
         ("*", "is not a DNS name"),
+        ("[fd00::1]:80,8000-8100", "write [fd00::1]:80,[fd00::1]:8000-8100"),
         ("api.*.com", "is not a DNS name"),
         ("10.1.2.3/8", "write 10.0.0.0/8"),
         ("10.1.2", "'10.1.2' is not a network"),
