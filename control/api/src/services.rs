@@ -12,7 +12,7 @@ use skep_model::id::object_id;
 use skep_model::{
     Change, Code, CreateService, NetworkId, RemoveService, ServiceSpec, UpdateService, kept_labels,
 };
-use skep_orchestrator::network::dns_zones;
+use skep_orchestrator::network::{dns_zones, unmatched_peers};
 use skep_orchestrator::secret_config::revisions;
 use skep_orchestrator::state::mode_of;
 use skep_orchestrator::swarm_summary::ServiceStatus;
@@ -119,6 +119,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     let mut warnings = check::service::warnings(&spec);
     let state = manager.state().borrow().clone();
     warnings.extend(deploy_warnings::warnings(&state, &spec));
+    warnings.extend(unmatched_peers::warning(&state, &spec));
     if !warnings.is_empty() {
         response["Warnings"] = json!(warnings);
     }
@@ -173,6 +174,7 @@ pub async fn update(
         warnings.extend(revisions::rollback_warnings(&state, restored));
     }
     warnings.extend(deploy_warnings::warnings(&state, restored.unwrap_or(&spec)));
+    warnings.extend(unmatched_peers::warning(&state, restored.unwrap_or(&spec)));
     warnings.extend(image_warning);
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager

@@ -15,3 +15,4 @@ pub mod ingress_ipv6;
 pub mod policy;
 pub mod port_limit;
 pub mod probe_key;
+pub mod unmatched_peers;

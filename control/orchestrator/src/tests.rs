@@ -28,6 +28,7 @@ mod revisions;
 mod scalability;
 mod script;
 mod service_groups;
+mod unmatched_peers;
 mod updates;
 mod version_conflicts;
 mod volume_affinity;

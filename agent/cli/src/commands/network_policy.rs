@@ -120,11 +120,15 @@ fn format_list(list: &PolicyList, empty: &str) -> String {
     }
     let mut output = table(&["OBJECT", "LABEL", "MODE", "ALLOWS"]);
     for rule in &list.rules {
-        let allows = match (rule.label.as_str(), rule.allows.as_str()) {
+        let mut allows = match (rule.label.as_str(), rule.allows.as_str()) {
             (ISOLATE_LABEL, "") => "own stack".to_string(),
             (ISOLATE_LABEL, proxies) => format!("own stack,{proxies}"),
             (_, allows) => allows.to_string(),
         };
+        if !rule.unmatched.is_empty() {
+            let names = Vec::from_iter(rule.unmatched.iter().map(String::as_str));
+            allows += &format!(" (no service matches {})", names.join(", "));
+        }
         let mode = if rule.audit { "audit" } else { "enforced" };
         output.add_row([
             &format!("{} {}", rule.kind, rule.name),

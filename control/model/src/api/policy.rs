@@ -1,5 +1,7 @@
 //! Types for `skep net isolate`, `skep net egress` and `skep net policy ls`.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::policy::NetworkIsolation;
@@ -33,6 +35,8 @@ pub struct PolicyEntry {
     /// The value of a service's label, or the proxies of an isolated network.
     pub allows: String,
     pub audit: bool,
+    /// The services and stacks in `allows` that do not exist.
+    pub unmatched: BTreeSet<String>,
 }
 
 /// The body of `POST /skep/policy/egress`.

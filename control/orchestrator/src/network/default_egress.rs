@@ -174,6 +174,7 @@ pub fn entries(state: &ClusterState) -> Vec<PolicyEntry> {
         label: EGRESS_LABEL.to_string(),
         allows: default.rules.to_string(),
         audit: default.audit,
+        ..PolicyEntry::default()
     };
     let covered = specs(state).filter(|spec| is_covered(state, spec));
     let services = covered.map(|spec| entry("service", &spec.name));

@@ -13,6 +13,7 @@ use crate::floating_ip::scope_of;
 use crate::gateway::{is_gateway, stack_of};
 use crate::labels;
 use crate::network::allow_list::AllowLists;
+use crate::network::unmatched_peers;
 use crate::state::{By, ClusterState, has_ended, networks_of};
 
 /// The max number of rules in the swarm. The data plane has space for all of them on one node.
@@ -164,6 +165,7 @@ pub fn list(state: &ClusterState) -> Vec<PolicyEntry> {
             label: ISOLATE_LABEL.to_string(),
             allows: isolation.proxies.join(","),
             audit: isolation.audit,
+            unmatched: unmatched_peers::of_network(state, &network.spec),
         })
     });
     let services = state.services.values().flat_map(|service| {
@@ -174,6 +176,10 @@ pub fn list(state: &ClusterState) -> Vec<PolicyEntry> {
                 name: service.spec.name.clone(),
                 label: label.to_string(),
                 audit: audits(&service.spec.labels, label),
+                unmatched: match label {
+                    INGRESS_LABEL => unmatched_peers::of_service(state, &service.spec),
+                    _ => Default::default(),
+                },
             })
         })
     });
