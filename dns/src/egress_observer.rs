@@ -13,7 +13,7 @@ pub struct ResolvedName<'a> {
     pub name: &'a str,
     /// The addresses, each with its TTL in seconds.
     pub addresses: &'a [(IpAddr, u32)],
-    /// The identity (name hash) of the container's service. 0 if the service has no egress rules, or if the
+    /// The identity (name hash) of the container's service. 0 if the service is unknown, or if the
     /// container could have forged the addresses. A later rule must not open such addresses.
     pub service: u64,
     /// The identities (hashes) of the service's egress patterns that match the name. Empty if none matches,

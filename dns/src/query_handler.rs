@@ -81,6 +81,8 @@ pub struct PendingQuery {
 #[derive(Debug)]
 struct Relay {
     observer: Option<Arc<dyn Observer>>,
+    /// The identity of the client's service.
+    service: u64,
     egress: Option<Arc<Egress>>,
     /// Whether the client cannot have chosen the response's addresses. Only such a response opens them.
     is_trusted: bool,
@@ -99,7 +101,7 @@ impl Relay {
         let resolved = ResolvedName {
             name: &name,
             addresses: &egress::addresses(request.query().name(), &address_records(&response)),
-            service: egress.map_or(0, |egress| egress.service),
+            service: if self.is_trusted { self.service } else { 0 },
             patterns: &patterns,
         };
         match observer.on_resolved(&resolved) {
@@ -186,6 +188,7 @@ impl QueryHandler {
         });
         let relay = Relay {
             observer: self.observer.clone(),
+            service: entry.map_or(0, |entry| entry.identities[0]),
             egress: entry.and_then(|entry| entry.egress.clone()),
             is_trusted: route.is_trusted() && !query.has_answers(),
         };

@@ -116,7 +116,7 @@ pub async fn start(
         reports: Reports::default(),
         helpers: Vec::new(),
     };
-    let dns_observer = Arc::new(DnsObserver::new(data_plane.datapath().resolved_addresses()?));
+    let dns_observer = data_plane.dns_observer();
     let dns = skep_dns::Server::start(
         (RESOLVER, DNS_PORT).into(),
         startup.sinks.dns.subscribe(),

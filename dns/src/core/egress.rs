@@ -23,8 +23,6 @@ const NAT64: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 /// The DNS part of a container's egress rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Egress {
-    /// The identity of the container's service: the hash of its name, by which the data plane knows it.
-    pub service: u64,
     /// The allowed name patterns, in lower case and without a final dot. Each comes with its identity, the
     /// hash by which the data plane knows it. `*.example.com` matches all names below `example.com`.
     pub patterns: Vec<(String, u64)>,

@@ -66,19 +66,33 @@ async fn only_responses_that_the_client_cannot_forge_open_addresses() {
             address: SocketAddr::from(([127, 0, 0, 11], 53)),
         }),
         name_servers: vec![copying_server().await],
+        identities: [7, 7],
         egress: Some(Arc::new(Egress {
-            service: 7,
             patterns: vec![("api.test".into(), 1)],
             ..Egress::default()
         })),
         ..Client::default()
     };
+    check(client, Vec::new()).await;
+}
+
+#[tokio::test]
+async fn a_service_without_rules_cannot_forge_addresses_for_later_rules() {
+    let client = Client {
+        identities: [7, 7],
+        ..Client::default()
+    };
+    check(client, vec![copying_server().await]).await;
+}
+
+/// Sends an honest query and one with a forged answer. Only the first may open an address.
+async fn check(client: Client, node_servers: Vec<SocketAddr>) {
     let table = Table {
         clients: [(IpAddr::V4(Ipv4Addr::LOCALHOST), client)].into(),
         ..Table::default()
     };
     let (_table, table) = watch::channel(Arc::new(table));
-    let (_upstreams, upstreams) = watch::channel(Vec::new());
+    let (_upstreams, upstreams) = watch::channel(node_servers);
     let opened = Arc::new(Opened::default());
     let start = || {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));

@@ -302,6 +302,10 @@ impl<'a> Stacks<'a> {
         })?;
         self.check_suggestion(&by_name)?;
 
+        // The first label allows the address that the task has resolved before.
+        self.set_label("shop_web", &format!("skep.network.egress={by_name}"))?;
+        self.assert_allowed(web, &public)?;
+
         self.set_label("shop_web", "skep.network.egress=none")?;
         let gateways = swarm::containers(&self.fixture.cluster, "skep-gateway")?;
         let gateway = self.address(gateways.first().context("no gateway")?, NETWORK)?;
@@ -329,7 +333,7 @@ impl<'a> Stacks<'a> {
         self.assert_allowed(&self.proxy, &self.published(1, WEB_HOST_PORT))?;
 
         self.set_label("shop_web", &format!("skep.network.egress={by_name}"))?;
-        self.assert_refused(web, &public)?;
+        self.assert_refused(web, &private)?;
         self.assert_allowed(web, &by_name)?;
         ensure!(!self.resolves(web, "other.policy.test")?, "another name resolves");
 

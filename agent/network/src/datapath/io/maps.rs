@@ -18,6 +18,7 @@ use crate::datapath::io::older_connections::OlderConnections;
 use crate::datapath::io::queries::Query;
 use crate::links::io::netlink::Links;
 use crate::links::io::node_links::NodeLinks;
+use crate::policy::io::dns_observer::DnsObserver;
 use crate::{NetworkConfig, NetworkError};
 
 /// The loaded programs and their maps. All methods need a multi-threaded runtime.
@@ -31,6 +32,7 @@ pub struct DataPlane {
     /// The nodes' liveness at the last sync.
     alive: BTreeMap<u32, bool>,
     older_connections: OlderConnections,
+    dns_observer: Arc<DnsObserver>,
 }
 
 impl DataPlane {
@@ -40,6 +42,7 @@ impl DataPlane {
         let datapath = load(config, links)?;
         Ok(Self {
             routes: watch::Sender::new(Arc::new(datapath.flow_routes()?)),
+            dns_observer: Arc::new(DnsObserver::new(datapath.resolved_addresses()?)),
             datapath,
             links,
             alive: BTreeMap::new(),
@@ -49,6 +52,10 @@ impl DataPlane {
 
     pub fn datapath(&mut self) -> &mut Datapath {
         &mut self.datapath
+    }
+
+    pub fn dns_observer(&self) -> Arc<DnsObserver> {
+        Arc::clone(&self.dns_observer)
     }
 
     /// Returns a channel that changes whenever open flows may have been displaced.
@@ -88,6 +95,11 @@ impl DataPlane {
         links: &Links,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
+        if let Err(error) = block_in_place(|| self.dns_observer.prepare_for(&tables.policy)) {
+            problems.push(format!(
+                "cannot allow the addresses that services resolved before their egress rules: {error}"
+            ));
+        }
         let synced = block_in_place(|| self.datapath.sync(tables));
         // A failed sync may still have changed the rows, for example if only the IPv6 programs failed.
         let report = synced.inspect_err(|_| self.routes.send_modify(|_| {}))?;

@@ -405,7 +405,6 @@ fn add_host_ports(policy: &mut Policy, service: u64, task: &TaskAssignment) {
 pub fn dns_egress(owner: &WorkloadAssignment) -> Option<Egress> {
     owner.egress.as_ref()?;
     let mut egress = Egress {
-        service: service_identity(&owner.name),
         patterns: Vec::new(),
         forwards_all: false,
         is_audited: owner.audits_egress,
