@@ -29,7 +29,7 @@ use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
 use crate::firewall::io::conntrack::Conntrack;
 use crate::firewall::io::input_filter::InputFilter;
-use crate::firewall::io::watcher;
+use crate::firewall::io::{nftables, watcher};
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
 use crate::floating_ip::io::failover_actions::NodeSink;
 use crate::floating_ip::io::provider_hook::Hook;
@@ -108,6 +108,8 @@ pub async fn start(
         watcher::initial_user_rules().await,
     );
     let lost_ports = driver.lost_ports().await;
+    // If nft does not run, the firewall's step reports that.
+    let has_bridge_table = matches!(nftables::has_bridge_table().await, Ok(true));
     let mut startup = Startup {
         config: config.clone(),
         driver: driver.clone(),
@@ -141,6 +143,7 @@ pub async fn start(
         resolvers: Resolvers::new(dns.handle()),
         zones: ZoneServer::new(config.identity.clone(), nft_ended.clone()),
         firewall: NftTable::new("replace table skep", nft_ended),
+        has_bridge_table,
         conntrack: Conntrack::new(&lost_ports),
     };
     let (reconciler, helpers) = startup.start_reconciler(features, values, &flows, &probes, &tunnel)?;

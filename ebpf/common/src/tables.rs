@@ -176,6 +176,10 @@ pub struct EndpointValue {
 /// reply, or is for a published port.
 pub const TRACKED_MARK: u32 = 0x736b_0074;
 
+/// The source address with which a confined container on one of Docker's bridges reaches a host port of its
+/// own node. It is the first address of 198.18.0.0/15, which no node has.
+pub const CONFINED_BRIDGE_SOURCE: [u8; 4] = [198, 18, 0, 0];
+
 /// The value of `HOST_ALIASES`: an endpoint's address, and its alias in the subnet of `docker_gwbridge`. The
 /// entry is stored under both addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

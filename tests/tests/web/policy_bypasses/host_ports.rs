@@ -8,7 +8,7 @@ use super::scene::{CLIENT, HOST_PORT, NETWORK, Scene};
 use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
-const CONFINED_PREFIX: &str = "198.18.";
+pub const CONFINED_PREFIX: &str = "198.18.";
 
 pub fn run(fixture: &Fixture) -> Result<()> {
     Scene::run(fixture, "", check)

@@ -68,7 +68,7 @@ impl<'a> Scene<'a> {
     fn create(fixture: &'a Fixture, client_options: &str) -> Result<Self> {
         docker(
             fixture,
-            &format!("network create --driver overlay --ipv6 {NETWORK}"),
+            &format!("network create --driver overlay --ipv6 --attachable {NETWORK}"),
         )?;
         let create = format!("service create --quiet --detach --network {NETWORK}");
         let server = format!(

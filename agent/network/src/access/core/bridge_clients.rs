@@ -1,5 +1,6 @@
-//! Closes the restricted ports of protected services to containers on Docker's bridges. The data plane does
-//! the same for containers on overlay networks (`ebpf/programs/src/bin/datapath/policy_leaving.rs`).
+//! Closes the restricted ports of protected services to containers on Docker's bridges, and all restricted
+//! ports to the confined ones (`confined_bridges.rs`). The data plane does the same for containers on overlay
+//! networks (`ebpf/programs/src/bin/datapath/policy_leaving.rs`).
 //!
 //! The container's own node must refuse the connection. Other nodes see it come from a node, and allow lists
 //! admit all nodes.
@@ -7,23 +8,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_ebpf_loader::Tables;
+use skep_ebpf_loader::{CONFINED_MARK, Tables};
 
 use crate::access::core::allow_lists::AddressScope;
 use crate::core::constants::RESOLVER;
 use crate::core::nft_syntax::{accept_rules, address_matches, nft_set, port_matches};
 use crate::core::ports::Port;
 
-/// Returns the nft chains; empty if no port is protected. All bridges but `open_bridges` count as Docker's.
+/// Returns the nft chains; empty if no port is restricted. All bridges but `open_bridges` count as Docker's.
 pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>) -> String {
-    let mut ports: BTreeMap<Option<IpAddr>, BTreeSet<Port>> = BTreeMap::new();
-    for entry in tables
-        .policy
-        .restricted_ports
-        .iter()
-        .filter(|entry| entry.is_protected)
-    {
-        ports.entry(entry.floating_ip).or_default().insert(Port {
+    let mut ports: BTreeMap<(Option<IpAddr>, bool), BTreeSet<Port>> = BTreeMap::new();
+    for entry in &tables.policy.restricted_ports {
+        let key = (entry.floating_ip, entry.is_protected);
+        ports.entry(key).or_default().insert(Port {
             protocol: entry.protocol,
             number: entry.port,
         });
@@ -33,8 +30,11 @@ pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>) -> String {
     }
     let mut dedicated_rules = String::new();
     let mut shared_rules = String::new();
-    for (floating_ip, ports) in &ports {
-        for ports in port_matches(ports) {
+    for ((floating_ip, is_protected), ports) in &ports {
+        for mut ports in port_matches(ports) {
+            if !is_protected {
+                ports += &format!(" meta mark {CONFINED_MARK:#x}");
+            }
             match floating_ip {
                 Some(address) => {
                     let destination = AddressScope::Address(*address).destination();
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_protected_ports_are_closed_and_only_on_their_addresses() {
+    fn restricted_ports_are_closed_only_on_their_addresses() {
         let address = IpAddr::from([192, 0, 2, 50]);
         let port = |port, floating_ip, is_protected| RestrictedPort {
             protocol: Protocol::Tcp,
@@ -104,13 +104,14 @@ mod tests {
             }],
             ..Tables::default()
         };
-        tables.policy.restricted_ports.push(port(8080, None, false));
         assert_eq!(chains(&tables, &BTreeSet::new()), "");
+        tables.policy.restricted_ports.push(port(8080, None, false));
         let protected = [port(5432, None, true), port(3306, Some(address), true)];
         tables.policy.restricted_ports.extend(protected);
         let text = chains(&tables, &BTreeSet::new());
         let expected = "\t\tip daddr 192.0.2.50 tcp dport { 3306 } goto skep_bridge_refusal
 \t\tip daddr { 192.0.2.50 } accept
+\t\ttcp dport { 8080 } meta mark 0x736b0063 goto skep_bridge_to_swarm
 \t\ttcp dport { 5432 } goto skep_bridge_to_swarm
 ";
         assert!(text.contains(expected), "{text}");

@@ -7,9 +7,9 @@
 //! and NAT. Whoever forges it only loses privileges.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use skep_ebpf_loader::{CONFINED_MARK, Tables};
+use skep_ebpf_loader::{CONFINED_BRIDGE_SOURCE, CONFINED_MARK, Tables};
 use skep_model::{Assignments, PublishMode, TaskAssignment, address_ports, predefined_name};
 
 use crate::core::nft_syntax::{address_matches, nft_set, port_matches};
@@ -27,6 +27,7 @@ const MIN_RECEIVED_TTL: u8 = 160;
 pub fn chains(inputs: &FirewallInputs<'_>, assignments: &Assignments, tables: &Tables) -> String {
     let is_confined = is_confined();
     let source = confined_source(inputs.node_index);
+    let bridge_source = Ipv4Addr::from(CONFINED_BRIDGE_SOURCE);
     // nft has no empty sets, and no interface has the index 0.
     let open = nft_set([0].iter().chain(&inputs.open_bridges));
     let mut text = format!(
@@ -38,7 +39,7 @@ pub fn chains(inputs: &FirewallInputs<'_>, assignments: &Assignments, tables: &T
 \t}}
 \tchain skep_confined_host_source {{
 \t\ttype nat hook postrouting priority srcnat - 3; policy accept;
-\t\t{is_confined} oifgroup {ENDPOINT_GROUP} snat ip to {source}
+\t\t{is_confined} oifgroup {ENDPOINT_GROUP} snat ip to {bridge_source}
 \t\t{is_confined} meta oifkind \"bridge\" oif != {open} ct status dnat snat ip to {source}
 \t}}
 "

@@ -15,7 +15,7 @@ use skep_host::core::address::Interface;
 use skep_model::{Assignments, NetworkId, PortConfig, PublishMode, TaskAssignment};
 
 use crate::access::core::deny_list::{self, DenyTable, InstalledTable};
-use crate::access::core::{allow_lists, bridge_clients};
+use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::{rate_limit, redirect};
@@ -146,6 +146,8 @@ fn host_script() -> String {
     };
     let confined = confined_host_ports::chains(&inputs, &Assignments::default(), &allow_list_tables());
     inputs.extra_chains += &confined;
+    let senders = BTreeSet::from([LOOPBACK_INDEX]);
+    inputs.extra_chains += &confined_bridges::chain(&senders, &protected_port_tables(), inputs.ports);
     script(&inputs)
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::NetworkError;
-use crate::access::core::deny_list;
+use crate::access::core::{confined_bridges, deny_list};
 use crate::core::nft_syntax::delete_table;
 use crate::core::problems::{FORWARDING_REMEDY, Problem, Problems};
 use crate::dns::core::rate_limit;
@@ -42,6 +42,19 @@ pub async fn has_user_table() -> Result<bool, ToolError> {
     nft::has_chain("ip", "skep_user", "skep_admit").await
 }
 
+/// Whether the table that marks the packets of confined containers on bridges exists.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn has_bridge_table() -> Result<bool, ToolError> {
+    nft::has_chain(
+        "bridge",
+        confined_bridges::TABLE_NAME,
+        confined_bridges::TABLE_CHAIN,
+    )
+    .await
+}
+
 /// Whether Docker uses its nftables backend.
 ///
 /// # Errors
@@ -69,8 +82,11 @@ pub async fn remove() -> Result<(), ToolError> {
     let dns_removal = rate_limit::script(&BTreeSet::new());
     let deny_removal = deny_list::removal_script();
     let user_removal = delete_table(docker_user::TABLE);
-    let script =
+    let mut script =
         format!("{dns_removal}{deny_removal}{user_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
+    if has_bridge_table().await? {
+        script += &confined_bridges::script(&BTreeSet::new());
+    }
     nft::apply("remove table skep", &script).await
 }
 

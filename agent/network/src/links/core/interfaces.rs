@@ -55,6 +55,8 @@ pub struct Link {
     /// The index of the bridge of which this interface is a port.
     pub bridge: Option<u32>,
     pub group: u32,
+    /// The id of the network namespace that has the other end of a veth, unless that is the node's own.
+    pub peer_namespace: Option<i32>,
 }
 
 /// The header in front of the IP packets that an interface receives.

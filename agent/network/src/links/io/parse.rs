@@ -138,6 +138,7 @@ pub fn read_link(message: &LinkMessage) -> Link {
             LinkAttribute::Mtu(mtu) => link.mtu = *mtu,
             LinkAttribute::Address(mac) => link.mac.clone_from(mac),
             LinkAttribute::Group(group) => link.group = *group,
+            LinkAttribute::LinkNetNsId(id) => link.peer_namespace = Some(*id),
             LinkAttribute::Controller(index)
                 if has_info(message, &LinkInfo::PortKind(InfoPortKind::Bridge)) =>
             {

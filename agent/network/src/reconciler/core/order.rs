@@ -69,6 +69,8 @@ pub enum Input {
     Gwbridge,
     /// The bridges that containers may reach.
     OpenBridges,
+    /// The ports on bridges that belong to containers on overlay networks.
+    BridgePorts,
     /// The ports that are forwarded during a migration from Docker Swarm.
     ForwardedPorts,
     Bans,
@@ -158,7 +160,7 @@ pub const STEPS: &[StepSpec] = &[
         .needs(&[Step::Interfaces]),
     step(Step::Bridges, "the containers' addresses on docker_gwbridge")
         .reads(&[Snapshot, BridgeOwners, DriverEndpoints, Uplinks, NodeLinks])
-        .writes(&[Gwbridge, OpenBridges]),
+        .writes(&[Gwbridge, OpenBridges, BridgePorts]),
     // After the steps that add routes, so that a container's routes are copied before it starts.
     step(Step::PolicyRouting, "the routing rule for containers")
         .reads(&[Snapshot])
@@ -206,7 +208,7 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Firewall, "the firewall")
         .reads(&[
             Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, OpenBridges,
-            DockerUser, FirewallLoss, NftEvent, Timer,
+            BridgePorts, DockerUser, FirewallLoss, NftEvent, Timer,
         ]),
 ];
 

@@ -56,6 +56,8 @@ pub struct Features {
     pub zones: ZoneServer,
     /// The table `skep`.
     pub firewall: NftTable,
+    /// Whether the table of `access/core/confined_bridges.rs` may exist.
+    pub has_bridge_table: bool,
     pub conntrack: Conntrack,
 }
 

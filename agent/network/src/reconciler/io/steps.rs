@@ -8,7 +8,7 @@ use skep_common::watch_channel::publish;
 
 use crate::NetworkError;
 use crate::access::core::deny_list::{DenyRules, DenyTable};
-use crate::access::core::{allow_lists, bridge_clients};
+use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
 use crate::bridges::core::gwbridge::missing_aliases;
 use crate::bridges::io::aliases;
 use crate::core::ports::published_ports;
@@ -220,6 +220,8 @@ impl NetworkReconciler {
         let host = self.values.node_links.read(run).host;
         let open = bridges.reachable(snapshot, &self.values.uplinks.read(run).entries);
         run.write(&mut self.values.open_bridges, open);
+        let ports = confined_bridges::find_ports(snapshot, locals);
+        run.write(&mut self.values.bridge_ports, ports);
         let entry = bridges.gwbridge_entry(snapshot, locals);
         run.problems.extend(missing_aliases(entry.as_ref(), locals));
         let aliases = entry.as_ref().map(|entry| entry.aliases.clone());
@@ -424,8 +426,14 @@ impl NetworkReconciler {
         };
         let confined = confined_host_ports::chains(&inputs, assignments, tables);
         inputs.extra_chains += &confined;
+        let senders = confined_bridges::confined_ports(values.bridge_ports.read(run), locals, tables);
+        inputs.extra_chains += &confined_bridges::chain(&senders, tables, inputs.ports);
         let user_rules = *values.docker_user.read(run);
-        let script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
+        let mut script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
+        self.features.has_bridge_table |= !senders.is_empty();
+        if self.features.has_bridge_table {
+            script += &confined_bridges::script(&senders);
+        }
         in_force(self.features.firewall.sync(script).await)?;
         let mut translations = stale_flows::translations(&inputs);
         translations.extend(stale_flows::ipv6_host_translations(&ipv6_forwards));

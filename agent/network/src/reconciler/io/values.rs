@@ -8,6 +8,7 @@ use skep_ebpf_loader::{GwbridgeEntry, Tables};
 use skep_failover::Lease;
 use skep_model::Assignments;
 
+use crate::access::core::confined_bridges::BridgePorts;
 use crate::access::core::deny_list::DenyRules;
 use crate::bridges::core::gwbridge::Bridges;
 use crate::core::endpoint::Endpoints;
@@ -42,6 +43,7 @@ pub struct Values {
     pub routed_ipv6: Value<BTreeSet<Ipv6Addr>>,
     pub gwbridge: Value<Option<GwbridgeEntry>>,
     pub open_bridges: Value<BTreeSet<u32>>,
+    pub bridge_ports: Value<BridgePorts>,
     pub forwarded_ports: Value<Option<HostTable>>,
     pub bans: Value<DenyRules>,
     pub ipsec_policies: Value<Vec<Selector>>,
@@ -71,6 +73,7 @@ impl Values {
             routed_ipv6: empty(Input::RoutedIpv6),
             gwbridge: empty(Input::Gwbridge),
             open_bridges: empty(Input::OpenBridges),
+            bridge_ports: empty(Input::BridgePorts),
             forwarded_ports: empty(Input::ForwardedPorts),
             bans: empty(Input::Bans),
             ipsec_policies: empty(Input::IpsecPolicies),

@@ -7,7 +7,8 @@ use core::ops::RangeInclusive;
 use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::helpers::bpf_redirect;
 use skep_ebpf_common::{
-    Address, DropReason, GATEWAY_MAC, HostAliasValue, OWN_FLOATING_IP, Redirect, TRACKED_MARK,
+    Address, CONFINED_BRIDGE_SOURCE, DropReason, GATEWAY_MAC, HostAliasValue, OWN_FLOATING_IP, Redirect,
+    TRACKED_MARK,
 };
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::headers::{FORM_LATER_FRAGMENT, Headers, TCP, UDP};
@@ -37,9 +38,10 @@ fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdi
         return Verdict::PASS;
     };
     let destination_be = scratch.packet.headers.destination_be;
-    // The firewall gives this address to clients on Docker's bridges. Replies to them must not arrive on
+    // The firewall gives these addresses to clients on Docker's bridges. Replies to them must not arrive on
     // `docker_gwbridge`, because older Engines forward nothing between two bridges.
-    if destination_be == ip(entry.bridge_network_be) {
+    let confined_be = u32::from_ne_bytes(CONFINED_BRIDGE_SOURCE);
+    if destination_be == ip(entry.bridge_network_be) || destination_be == ip(confined_be) {
         return Verdict::PASS;
     }
     let is_gateway = destination_be == ip(entry.gateway_be);
