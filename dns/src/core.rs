@@ -5,9 +5,11 @@
 //! - `message` parses queries and writes replies.
 //! - `reply_cache` caches this server's replies.
 //! - `route` chooses where a query is forwarded, and `relay` inspects the forwarded messages.
+//! - `bypass` recognizes the responses of Docker's resolver that ignore isolation.
 //! - `resolv_conf` finds the upstream servers.
 //! - `external_quota` limits the queries of clients outside the swarm.
 
+pub(crate) mod bypass;
 pub mod egress;
 pub(crate) mod external_quota;
 pub mod lookup;

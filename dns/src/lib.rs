@@ -32,6 +32,7 @@ mod table;
 mod zone_catalog;
 pub mod zones;
 
+pub use self::core::bypass::Bypass;
 pub use self::core::egress::Egress;
 pub use self::core::violation::{Rule, Violation};
 pub use egress_observer::{AnsweredQuery, Observer, ResolvedName};

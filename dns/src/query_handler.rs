@@ -18,7 +18,7 @@ use crate::core::relay::{RawQuery, address_records, is_success};
 use crate::core::route::Route;
 use crate::core::violation::Rule;
 use crate::egress_observer::{AnsweredQuery, Observer, ResolvedName};
-use crate::io::upstream::{Upstream, forward};
+use crate::io::upstream::{Fallback, Upstream, forward};
 use crate::io::upstream_socket::Target;
 use crate::metrics::{Counts, Outcome};
 use crate::table::Table;
@@ -72,6 +72,7 @@ pub struct PendingQuery {
     query: RawQuery,
     transport: Transport,
     targets: Vec<Target>,
+    fallback: Option<Fallback>,
     relay: Relay,
     counts: Arc<Counts>,
     permit: FairPermit,
@@ -204,6 +205,7 @@ impl QueryHandler {
             query,
             transport,
             targets: self.upstream.targets(route),
+            fallback: entry.and_then(|entry| self.upstream.fallback(entry, route)),
             relay,
             counts: Arc::clone(&self.counts),
             permit,
@@ -214,7 +216,14 @@ impl QueryHandler {
 impl PendingQuery {
     /// Forwards the query and returns the reply.
     pub async fn finish(self) -> Vec<u8> {
-        let forwarding = forward(&self.targets, &self.query, self.transport);
+        let (targets, query, transport) = (&self.targets, &self.query, self.transport);
+        let (fallback, reverse) = (self.fallback.as_ref(), self.request.reverse_address());
+        let forwarding = async move {
+            match fallback {
+                Some(fallback) => fallback.forward(targets, query, reverse, transport).await,
+                None => forward(targets, query, transport).await,
+            }
+        };
         let Some(response) = self.permit.run_until_evicted(forwarding).await else {
             debug!("query evicted by a newer one");
             self.counts.add(Outcome::Refused);

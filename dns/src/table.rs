@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::core::bypass::Bypass;
 use crate::core::egress::Egress;
 
 /// All the data of one node's DNS server.
@@ -31,6 +32,8 @@ pub struct Client {
     /// The name server that is queried from inside the client's container. It replaces the node's upstreams
     /// for names that are not in the table.
     pub resolver: Option<ContainerResolver>,
+    /// Set if the client is on a network whose isolation is enforced. It applies to `resolver`.
+    pub bypass: Option<Arc<Bypass>>,
     /// The name servers of the client's service that the node can query. They replace `resolver` for the
     /// names in the client's egress rules. If this list is empty, the node's upstreams answer those names.
     pub name_servers: Vec<SocketAddr>,

@@ -107,6 +107,8 @@ pub struct Addresses {
     /// The container's label `skep.network.sources`: additional source addresses that it may use. Always
     /// `None` in a granted attachment.
     pub sources: Option<String>,
+    /// The container's name servers (`--dns`). Always empty in a granted attachment.
+    pub name_servers: Vec<String>,
 }
 
 /// A port of this node that is mapped to a container on an overlay network.

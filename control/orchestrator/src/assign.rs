@@ -159,6 +159,7 @@ fn dependencies(state: &ClusterState, node_id: &NodeId) -> Assignments {
             network: attachment.network.clone(),
             container_id: attachment.container_id.clone(),
             links: attachment.links.clone(),
+            name_servers: attachment.name_servers.clone(),
             stopped: attachment.stopped,
             container_name: attachment.names.first().cloned().unwrap_or_default(),
         });

@@ -219,6 +219,14 @@ impl Request {
         decision.result
     }
 
+    /// The address, if this is a reverse lookup.
+    pub(crate) fn reverse_address(&self) -> Option<IpAddr> {
+        match to_table_query(&self.query) {
+            TableQuery::Reverse(address) => Some(address),
+            TableQuery::Name { .. } => None,
+        }
+    }
+
     pub(crate) fn violations(&self) -> &[Violation] {
         &self.violations
     }

@@ -64,6 +64,14 @@ impl RawQuery {
         query
     }
 
+    /// Returns the query for the IPv4 addresses of the same name.
+    pub fn for_ipv4(&self) -> Self {
+        let mut query = self.clone();
+        query.bytes[self.name_end..self.name_end + 2]
+            .copy_from_slice(&u16::from(RecordType::A).to_be_bytes());
+        query
+    }
+
     /// Whether `response` has this query's id and question (RFC 5452 section 9.1). The name's case may
     /// differ. The question may be absent, because servers omit it from some errors.
     pub fn is_answered_by(&self, response: &[u8]) -> bool {
@@ -98,6 +106,11 @@ pub fn is_server_failure(response: &[u8]) -> bool {
 /// Whether the response code is NOERROR, which means that the name exists.
 pub fn is_success(response: &[u8]) -> bool {
     response.get(3).is_some_and(|flags| flags & 0x0f == 0)
+}
+
+/// Whether the response is NOERROR, and has neither an answer nor an authority record.
+pub fn is_bare_no_data(response: &[u8]) -> bool {
+    is_success(response) && response.get(6..10).is_some_and(|counts| counts == [0; 4])
 }
 
 /// Returns the A, AAAA and CNAME records of a response's answer section. If the message is damaged or cut

@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{MsgFlags, recv};
@@ -20,11 +21,13 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::core::bypass::{Bypass, is_node_only};
 use crate::core::message::Transport;
-use crate::core::relay::{RawQuery, is_server_failure};
+use crate::core::relay::{RawQuery, is_bare_no_data, is_server_failure};
 use crate::core::route::Route;
 use crate::io::tcp_framing::round_trip_tcp;
 use crate::io::upstream_socket::Target;
+use crate::table::{Client, ContainerResolver};
 
 #[cfg(test)]
 mod tests;
@@ -86,6 +89,75 @@ impl Upstream {
         };
         let others = servers.iter().filter(|server| **server != self.local_addr);
         others.copied().map(Target::Host).collect()
+    }
+
+    /// Returns the client's [`Fallback`], if its route needs one. Each server is queried from the namespace
+    /// that Docker's resolver would use, so the container's VPN and egress rules still apply.
+    pub fn fallback(&self, client: &Client, route: Route<'_>) -> Option<Fallback> {
+        let Route::Container(resolver) = route else {
+            return None;
+        };
+        let bypass = client.bypass.clone()?;
+        let inside = |address: SocketAddr| {
+            let namespace = resolver.namespace.clone();
+            Target::Container(ContainerResolver { namespace, address })
+        };
+        let own = bypass.name_servers.as_slice();
+        let node_servers = self.servers.borrow();
+        let servers = if own.is_empty() {
+            node_servers.as_slice()
+        } else {
+            own
+        };
+        let target = |server: SocketAddr| {
+            if server == self.local_addr || server == resolver.address {
+                None
+            } else if own.is_empty() && is_node_only(server) {
+                (!client.internal_only).then_some(Target::Host(server))
+            } else {
+                Some(inside(server))
+            }
+        };
+        let targets = servers.iter().copied().filter_map(target).collect();
+        Some(Fallback { bypass, targets })
+    }
+}
+
+/// The servers behind Docker's resolver. See [`Bypass`].
+#[derive(Debug)]
+pub struct Fallback {
+    bypass: Arc<Bypass>,
+    targets: Vec<Target>,
+}
+
+impl Fallback {
+    /// Like [`forward`] to `docker`, but skips Docker's names on isolated networks. `reverse` is the address
+    /// of a reverse lookup.
+    ///
+    /// # Errors
+    /// Returns the last server's error if none responded.
+    pub async fn forward(
+        &self,
+        docker: &[Target],
+        query: &RawQuery,
+        reverse: Option<IpAddr>,
+        transport: Transport,
+    ) -> Result<Vec<u8>, UpstreamError> {
+        if reverse.is_none_or(|address| !self.bypass.covers(address)) {
+            let response = forward(docker, query, transport).await?;
+            // Docker's resolver responds like this to MX and AAAA queries for a container's name. Only the
+            // name's IPv4 address shows which network the container is on.
+            let is_covered = if is_bare_no_data(&response) {
+                let probe = forward(docker, &query.for_ipv4(), transport).await;
+                probe.is_ok_and(|probe| self.bypass.covers_response(&probe))
+            } else {
+                self.bypass.covers_response(&response)
+            };
+            if !is_covered {
+                return Ok(response);
+            }
+        }
+        forward(&self.targets, query, transport).await
     }
 }
 

@@ -9,6 +9,7 @@ mod gateway_ports;
 mod host_ports;
 mod scene;
 mod second_network;
+mod shadowed_names;
 
 use skep_tests::suite::{Test, slow};
 
@@ -19,6 +20,7 @@ pub const TESTS: &[Test<Fixture>] = &[
     slow("forged_dns_responses_open_no_address", forged_dns::run),
     slow("confined_containers_never_look_private", host_ports::run),
     slow("a_bridge_network_does_not_end_confinement", second_network::run),
+    slow("another_stack_hides_no_public_name", shadowed_names::run),
     slow("containers_cannot_forge_a_proxy_header", forged_proxy_header::run),
     slow(
         "gateways_reach_only_routed_ports_in_both_families",

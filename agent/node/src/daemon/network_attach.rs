@@ -40,6 +40,7 @@ pub async fn attach(
         address: requested.v4.clone(),
         address_v6: requested.v6.clone(),
         sources: requested.sources.clone(),
+        name_servers: requested.name_servers.clone(),
     };
     let id = request.id.clone();
     match channels.manager() {
@@ -150,7 +151,7 @@ fn addresses(given: &[Address]) -> Addresses {
     Addresses {
         v4: v4(given).map_or_else(String::new, |address| address.to_string()),
         v6: v6(given).map_or_else(String::new, |address| address.to_string()),
-        sources: None,
+        ..Addresses::default()
     }
 }
 

@@ -50,7 +50,10 @@ pub fn normalize_create_keys(body: &mut Value) {
         Some(body),
         &["HostConfig", "Hostname", "Labels", "NetworkingConfig"],
     );
-    normalize_keys(body.get_mut("HostConfig"), &["Binds", "Mounts", "NetworkMode"]);
+    normalize_keys(
+        body.get_mut("HostConfig"),
+        &["Binds", "Dns", "Mounts", "NetworkMode"],
+    );
     normalize_keys(body.get_mut("NetworkingConfig"), &["EndpointsConfig"]);
     let endpoints = body.pointer_mut("/NetworkingConfig/EndpointsConfig");
     let endpoints = endpoints.and_then(Value::as_object_mut);
@@ -139,6 +142,7 @@ pub fn endpoint_requests(body: &Value) -> Vec<EndpointRequest> {
     requests.retain(|request| !is_predefined(&request.network));
     for request in &mut requests {
         request.addresses.sources = sources(body);
+        request.addresses.name_servers = name_servers(body);
     }
     requests
 }
@@ -151,6 +155,12 @@ pub fn sources(config: &Value) -> Option<String> {
         .map(str::to_string)
 }
 
+/// Returns the name servers (`--dns`) in the body of a create request, or of an inspected container.
+pub fn name_servers(container: &Value) -> Vec<String> {
+    let servers = container["HostConfig"]["Dns"].as_array().into_iter().flatten();
+    servers.filter_map(Value::as_str).map(str::to_string).collect()
+}
+
 pub fn parse_endpoint_request(network: &str, endpoint: &Value) -> EndpointRequest {
     let aliases = endpoint["Aliases"].as_array().into_iter().flatten();
     let fixed = |key: &str| endpoint["IPAMConfig"][key].as_str().unwrap_or("").to_string();
@@ -161,7 +171,7 @@ pub fn parse_endpoint_request(network: &str, endpoint: &Value) -> EndpointReques
         addresses: Addresses {
             v4: fixed("IPv4Address"),
             v6: fixed("IPv6Address"),
-            sources: None,
+            ..Addresses::default()
         },
     }
 }

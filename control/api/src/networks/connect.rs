@@ -35,6 +35,7 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     let container_id = container["Id"].as_str().unwrap_or("").to_string();
     let mut request = container_request::parse_endpoint_request(&target, &body["EndpointConfig"]);
     request.addresses.sources = container_request::sources(&container["Config"]);
+    request.addresses.name_servers = container_request::name_servers(&container);
     let container_name = container["Name"]
         .as_str()
         .unwrap_or("")

@@ -474,6 +474,7 @@ impl NodeDaemon for DaemonStub {
             links,
             address: wished.v4.clone(),
             address_v6: wished.v6.clone(),
+            name_servers: wished.name_servers.clone(),
         }));
         if let Some(refused) = applied.rejection {
             return Err(ControlError::Refused(refused).into());

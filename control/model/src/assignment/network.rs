@@ -160,4 +160,7 @@ pub struct AttachmentAssignment {
     /// The first of [`crate::Attachment::names`].
     #[prost(string, tag = "6")]
     pub container_name: String,
+    /// The container's name servers (`--dns`).
+    #[prost(string, repeated, tag = "7")]
+    pub name_servers: Vec<String>,
 }

@@ -51,6 +51,9 @@ pub struct CreateAttachment {
     /// The container's label `skep.network.sources`.
     #[prost(string, optional, tag = "8")]
     pub sources: Option<String>,
+    /// The container's name servers (`--dns`).
+    #[prost(string, repeated, tag = "9")]
+    pub name_servers: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -68,6 +68,9 @@ pub struct Attachment {
     /// The networks for which the container acts as a router (`skep.network.sources`).
     #[prost(message, repeated, tag = "9")]
     pub sources: Vec<Address>,
+    /// The container's name servers (`--dns`).
+    #[prost(string, repeated, tag = "10")]
+    pub name_servers: Vec<String>,
 }
 
 impl Attachment {

@@ -58,6 +58,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
         container_id: String::new(),
         names: c.names.clone(),
         links: c.links.clone(),
+        name_servers: c.name_servers.clone(),
         stopped: false,
     };
     state.attachments.insert(c.id.clone(), Arc::new(attachment));

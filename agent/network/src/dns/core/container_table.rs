@@ -10,8 +10,10 @@
 //!
 //! If none of the container's networks knows a name, the query goes to Docker's resolver inside the
 //! container. That resolver also knows the `--dns` servers and the names on the node's local networks. The
-//! names in egress rules are the exception (`dns/src/core/route.rs`).
+//! names in egress rules are an exception (`dns/src/core/route.rs`), and so are the names that Docker knows
+//! on isolated networks (`dns/src/core/bypass.rs`).
 
+mod bypass;
 mod compose;
 mod entry;
 mod name_servers;
@@ -77,6 +79,8 @@ struct Container<'a> {
     /// DNS servers.
     uses_docker_resolver: bool,
     dns: Option<&'a DnsConfig>,
+    /// The name servers of a standalone container (`--dns`).
+    standalone_servers: &'a [String],
     /// Whether the container has `NET_ADMIN`, and so may run a VPN. If the node forwarded such a container's
     /// queries, they would bypass the container's tunnel and firewall.
     has_net_admin: bool,
@@ -102,6 +106,7 @@ impl<'a> TableBuilder<'a> {
                 attachments: task.networks.iter().collect(),
                 uses_docker_resolver: task.needs_docker_resolver(),
                 dns: task.spec.container.dns.as_ref(),
+                standalone_servers: &[],
                 has_net_admin: task.routes_own_dns(),
                 workload: task.workload.as_ref(),
                 // A removed service has no rules any more, but its tasks must stay confined.
@@ -125,6 +130,7 @@ impl<'a> TableBuilder<'a> {
             let container = containers.entry(container).or_default();
             container.attachments.push(&attachment.network);
             container.uses_docker_resolver = true;
+            container.standalone_servers = &attachment.name_servers;
             let endpoint = assignments
                 .endpoints
                 .get(&format!("{}/{}", attachment.network.network_id, attachment.id));
@@ -233,8 +239,12 @@ impl<'a> TableBuilder<'a> {
             // block the queries on their way from the container to the node's name servers.
             let is_vpn = container.has_net_admin && !internal_only && egress.is_none();
             let name_servers = name_servers::reachable_from_node(container.dns, &networks);
+            let own_servers = container
+                .dns
+                .map_or(container.standalone_servers, |dns| dns.nameservers.as_slice());
             let client = Client {
                 name_servers,
+                bypass: bypass::of(&networks, own_servers).map(Arc::new),
                 identities: container.workload.map(rules::identities).unwrap_or_default(),
                 egress: egress.map(Arc::new),
                 networks: networks
