@@ -199,12 +199,16 @@ impl QueryHandler {
             self.counts.add(Outcome::Refused);
             return Resolution::Reply(request.empty_reply(ResponseCode::ServFail));
         }
+        let mut targets = self.upstream.targets(route);
+        if let Some(entry) = entry.filter(|_| route.is_trusted()) {
+            targets.retain(|target| !entry.is_reached_at(target.address().ip()));
+        }
         Resolution::Pending(Box::new(PendingQuery {
             client,
             request,
             query,
             transport,
-            targets: self.upstream.targets(route),
+            targets,
             fallback: entry.and_then(|entry| self.upstream.fallback(entry, route)),
             relay,
             counts: Arc::clone(&self.counts),

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -37,6 +38,9 @@ pub struct Client {
     /// The name servers of the client's service that the node can query. They replace `resolver` for the
     /// names in the client's egress rules. If this list is empty, the node's upstreams answer those names.
     pub name_servers: Vec<SocketAddr>,
+    /// The addresses at which the node's queries would reach the client's own service. The node queries no
+    /// server there, because the service could choose the response.
+    pub own_addresses: Vec<RangeInclusive<IpAddr>>,
     /// The id of the client's service; empty for a standalone container.
     pub service_id: String,
     /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in
@@ -48,6 +52,14 @@ pub struct Client {
     pub identities: [u64; 2],
     /// The client's egress rules, if it has any.
     pub egress: Option<Arc<Egress>>,
+}
+
+impl Client {
+    /// Whether `address` is one of [`Self::own_addresses`].
+    pub fn is_reached_at(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        self.own_addresses.iter().any(|own| own.contains(&address))
+    }
 }
 
 /// The names of a task on one network, as the task itself resolves them. They give its own addresses first,

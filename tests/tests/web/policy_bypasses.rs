@@ -7,6 +7,7 @@ mod forged_dns;
 mod forged_proxy_header;
 mod gateway_ports;
 mod host_ports;
+mod own_name_server;
 mod scene;
 mod second_network;
 mod shadowed_names;
@@ -21,6 +22,7 @@ pub const TESTS: &[Test<Fixture>] = &[
     slow("confined_containers_never_look_private", host_ports::run),
     slow("a_bridge_network_does_not_end_confinement", second_network::run),
     slow("another_stack_hides_no_public_name", shadowed_names::run),
+    slow("a_published_name_server_opens_no_address", own_name_server::run),
     slow("containers_cannot_forge_a_proxy_header", forged_proxy_header::run),
     slow(
         "gateways_reach_only_routed_ports_in_both_families",

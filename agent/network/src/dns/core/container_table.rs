@@ -244,6 +244,7 @@ impl<'a> TableBuilder<'a> {
                 .map_or(container.standalone_servers, |dns| dns.nameservers.as_slice());
             let client = Client {
                 name_servers,
+                own_addresses: Vec::new(),
                 bypass: bypass::of(&networks, own_servers).map(Arc::new),
                 identities: container.workload.map(rules::identities).unwrap_or_default(),
                 egress: egress.map(Arc::new),

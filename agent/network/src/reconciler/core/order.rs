@@ -191,7 +191,7 @@ pub const STEPS: &[StepSpec] = &[
     // `Dns`, `Gateway` and `Zones` come after `Maps`, so that a new address works when clients learn it. They
     // do not need `Maps`, because they must still stop handing out the addresses that are gone.
     step(Step::Dns, "the containers' DNS")
-        .reads(&[Assignments, Health, Endpoints]),
+        .reads(&[Assignments, Health, Endpoints, Gwbridge, Uplinks]),
     step(Step::Gateway, "the gateway's configuration")
         .reads(&[Assignments, Health, Endpoints, Bans, Gwbridge, Uplinks]),
     // A node must not compete for a floating IP that it cannot serve.

@@ -14,7 +14,7 @@ use crate::bridges::io::aliases;
 use crate::core::ports::published_ports;
 use crate::core::problems::{PORT_REMEDY, Problem};
 use crate::datapath::core::tables;
-use crate::dns::core::container_table;
+use crate::dns::core::{container_table, own_addresses};
 use crate::dns::io::host_settings;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
 use crate::firewall::core::{confined_host_ports, docker_user, stale_flows};
@@ -342,10 +342,11 @@ impl NetworkReconciler {
     fn dns(&mut self, run: &StepRun) {
         let backends = self.values.backends(run);
         let namespaces = container_table::namespaces(backends.locals);
-        let table = Arc::new(container_table::table(
-            &backends.effective_assignments(),
-            &namespaces,
-        ));
+        let mut table = container_table::table(&backends.effective_assignments(), &namespaces);
+        let local = &self.values.uplinks.read(run).other_addresses;
+        let gwbridge = self.values.gwbridge.read(run).as_ref().map(|entry| entry.address);
+        own_addresses::exclude(&mut table, backends.assignments, local, gwbridge);
+        let table = Arc::new(table);
         self.sinks.dns.send_replace(table.clone());
         self.features.resolvers.sync(backends.locals, &table);
     }
