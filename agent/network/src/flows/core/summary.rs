@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use skep_ebpf_loader::{DropReason, FlowSample, link_local_address};
 use skep_model::ingress_ipv6::dual_stack;
+use skep_model::policy::isolation;
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 
 use super::dns_queries::DnsQueries;
@@ -368,8 +369,9 @@ fn rule_text(
         return String::new();
     };
     let owner = match reason {
+        // Isolation also closes the ingress network, and the gateway on the client's other networks.
         DropReason::Isolated => network
-            .filter(|network| !network.ingress)
+            .filter(|network| isolation(&network.labels).is_some())
             .map_or("", |network| &network.name),
         DropReason::EgressRule => &from.service,
         DropReason::UnconfirmedAddress => &to.node,

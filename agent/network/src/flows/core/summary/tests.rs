@@ -202,3 +202,16 @@ fn neighbour_requests_are_hidden() {
     sums.add(arp(Some(DropReason::SpoofedArp)));
     assert!(!sums.is_empty());
 }
+
+#[test]
+fn only_an_isolated_network_is_named_as_the_rule() {
+    let mut network = NetworkAssignment {
+        name: "back".into(),
+        ..NetworkAssignment::default()
+    };
+    let end = FlowEnd::default();
+    let text = |network: &NetworkAssignment| rule_text(DropReason::Isolated, &end, &end, Some(network));
+    assert_eq!(text(&network), "skep.network.isolate");
+    network.labels.insert("skep.network.isolate".into(), "on".into());
+    assert_eq!(text(&network), "skep.network.isolate of back");
+}
