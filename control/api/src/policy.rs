@@ -55,10 +55,9 @@ pub async fn isolate(api: &Api, reference: &str, body: Incoming) -> ApiResult {
         for proxy in &mut isolation.proxies {
             *proxy = name_lookup::service(&state, proxy)?.spec.name.clone();
         }
-        if let Some(current) =
-            skep_model::policy::isolation(&network.spec.labels).filter(|_| request.keep_proxies)
-        {
-            let named = current.proxies.into_iter().filter(|name| !name.is_empty());
+        if request.keep_proxies {
+            let current = skep_model::policy::proxies(&network.spec.labels);
+            let named = current.into_iter().filter(|name| !name.is_empty());
             isolation.proxies.extend(named);
         }
         isolation.proxies.sort();

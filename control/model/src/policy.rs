@@ -27,6 +27,7 @@ pub const ISOLATE_LABEL: &str = "skep.network.isolate";
 /// The network label that lists the services which are exempt from isolation.
 pub const PROXY_LABEL: &str = "skep.network.proxy";
 const ON: &str = "on";
+const OFF: &str = "off";
 const AUDIT: &str = "audit";
 
 /// The service or plain container that owns an endpoint, and its rules.
@@ -139,22 +140,33 @@ pub fn egress_rules_of(labels: &Labels) -> Option<&str> {
 
 /// Reads the isolation from a network's labels.
 pub fn isolation(labels: &Labels) -> Option<NetworkIsolation> {
-    let mode = labels.get(ISOLATE_LABEL).filter(|mode| *mode != "off")?;
-    let proxies = labels
-        .get(PROXY_LABEL)
-        .into_iter()
-        .flat_map(|names| names.split(','));
+    let mode = labels.get(ISOLATE_LABEL).filter(|mode| *mode != OFF)?;
     Some(NetworkIsolation {
-        proxies: proxies.map(|name| name.trim().to_string()).collect(),
+        proxies: proxies(labels),
         audit: mode == AUDIT,
     })
 }
 
-/// Writes the isolation to a network's labels.
+/// Reads the proxies from a network's labels, also while its isolation is off.
+pub fn proxies(labels: &Labels) -> Vec<String> {
+    let names = labels
+        .get(PROXY_LABEL)
+        .into_iter()
+        .flat_map(|names| names.split(','));
+    names.map(|name| name.trim().to_string()).collect()
+}
+
+/// Writes the isolation to a network's labels. `None` keeps the proxies for the next isolation, which would
+/// otherwise cut them off from their backends.
 pub fn set_isolation(labels: &mut Labels, isolation: Option<&NetworkIsolation>) {
     labels.remove(ISOLATE_LABEL);
+    let Some(isolation) = isolation else {
+        if labels.contains_key(PROXY_LABEL) {
+            labels.insert(ISOLATE_LABEL.to_string(), OFF.to_string());
+        }
+        return;
+    };
     labels.remove(PROXY_LABEL);
-    let Some(isolation) = isolation else { return };
     let mode = if isolation.audit { AUDIT } else { ON };
     labels.insert(ISOLATE_LABEL.to_string(), mode.to_string());
     if !isolation.proxies.is_empty() {

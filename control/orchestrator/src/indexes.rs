@@ -95,7 +95,7 @@ impl Indexed for Network {
             .into_iter()
             .chain(mark(
                 By::Policy,
-                self.spec.labels.contains_key(skep_model::policy::ISOLATE_LABEL),
+                skep_model::policy::isolation(&self.spec.labels).is_some(),
             ))
             .chain([name_key(&self.spec.name), (By::Vni, self.vni.to_string().into())])
             .collect()

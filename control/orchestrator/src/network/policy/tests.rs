@@ -86,6 +86,20 @@ fn isolation_is_stored_in_labels() {
 }
 
 #[test]
+fn proxies_are_kept_while_isolation_is_off() {
+    let mut spec = NetworkSpec::default();
+    let isolated = NetworkIsolation {
+        proxies: vec!["a".into()],
+        audit: false,
+    };
+    set_isolation(&mut spec.labels, Some(&isolated));
+    set_isolation(&mut spec.labels, None);
+    assert_eq!(isolation(&spec.labels), None);
+    assert_eq!(skep_model::policy::proxies(&spec.labels), ["a"]);
+    assert_eq!(check_network(&spec), Ok(()));
+}
+
+#[test]
 fn a_privileged_service_cannot_have_rules() {
     let mut spec = ServiceSpec::default();
     let labels = &mut spec.task.container.labels;
