@@ -19,6 +19,9 @@ pub const EGRESS_LABEL: &str = "skep.network.egress";
 pub const AUDIT_LABEL: &str = "skep.network.audit";
 /// The node label with the addresses at which clients reach the node. Network policy trusts these addresses.
 pub const NODE_ADDRESS_LABEL: &str = "skep.dns.address";
+/// The name of the rule that a container on an isolated network or with egress rules reaches published ports
+/// only over IPv4. No label sets this rule.
+pub const IPV4_ONLY_RULE: &str = "IPv4-only access to published ports";
 /// The swarm's label that puts its default egress rules into audit mode. The rules are the swarm's
 /// [`EGRESS_LABEL`].
 pub const DEFAULT_AUDIT_LABEL: &str = "skep.network.default-audit";
@@ -60,8 +63,8 @@ pub struct WorkloadAssignment {
     pub is_container: bool,
 }
 
-/// The published ports of a service that accepts only the clients on an allow list. Sent to nodes only if the
-/// swarm uses network policy.
+/// The published ports of a service that accepts only the clients on an allow list, or the host-mode ports of
+/// another service. Sent to nodes only if the swarm uses network policy.
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::prost_shim")]
 pub struct RestrictedPortsAssignment {
@@ -81,6 +84,10 @@ pub struct RestrictedPortsAssignment {
     /// Whether `is_protected` would be true if the rules in audit mode were enforced.
     #[prost(bool, tag = "5")]
     pub audits_protection: bool,
+    /// Whether the service has no allow list. `ports` then has only host-mode ports, and they are closed only
+    /// to restricted containers that use IPv6.
+    #[prost(bool, tag = "6")]
+    pub is_open: bool,
 }
 
 /// A network's isolation settings. On an isolated network, a stack can reach only its own services.

@@ -6,7 +6,7 @@
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
 
 mod host_names;
-mod host_network;
+pub(crate) mod host_network;
 pub(super) mod name_bindings;
 
 use std::cell::LazyCell;

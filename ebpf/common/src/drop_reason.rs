@@ -87,6 +87,7 @@ drop_reasons! {
     NotForResolver = 55, "container to 169.254.1.53, but neither to DNS nor to the metrics";
     NotRouted = 56, "gateway to a port that no route or forwardauth address names";
     UnconfirmedAddress = 57, "container under network policy to a published port at a worker's address that is not in its label skep.dns.address";
+    ConfinedIpv6 = 59, "container under network policy to a published port over IPv6";
     MembershipReport = 60, "IGMP or MLD (harmless: every container gets the multicast of all groups)";
     NoReceiver = 61, "broadcast or multicast that no other container on this node may receive";
     MulticastLimit = 62, "broadcast or multicast over the sender's rate limit, or for over 1,024 containers";

@@ -26,6 +26,9 @@ pub const POLICY_PROTECTED: u32 = 8;
 pub const POLICY_CONFINED_AUDIT: u32 = 1 << 14;
 /// Like [`POLICY_PROTECTED`], but violations are only reported.
 pub const POLICY_PROTECTED_AUDIT: u32 = 1 << 15;
+/// A bit of a value of `RESTRICTED_PORTS`: a service publishes the port in host mode, on any node. Confined
+/// endpoints may not connect to it over IPv6.
+pub const HOST_MODE_PORT: u32 = 1 << 16;
 
 /// The packet mark (`skb->mark`) for a packet that egress rules allow only if it is a reply from a host-mode
 /// port. The node's firewall drops the packet unless conntrack confirms that it is a reply. The data plane

@@ -10,6 +10,7 @@ use skep_model::*;
 
 use crate::errors::{failed_precondition, invalid};
 use crate::floating_ip::scope_of;
+use crate::gateway::host_network::is_on_host;
 use crate::gateway::{is_gateway, stack_of};
 use crate::labels;
 use crate::network::allow_list::AllowLists;
@@ -188,7 +189,8 @@ pub fn list(state: &ClusterState) -> Vec<PolicyEntry> {
     entries
 }
 
-/// Lists the published ports that have an allow list. Empty if the swarm has no policy.
+/// Lists the published ports that have an allow list, and the host-mode ports of containers. Empty if the
+/// swarm has no policy.
 pub fn restricted_ports(state: &ClusterState) -> Vec<RestrictedPortsAssignment> {
     let cluster = state.cluster.as_ref();
     let has_default = cluster.is_some_and(|cluster| egress_rules_of(&cluster.spec.labels).is_some());
@@ -200,13 +202,22 @@ pub fn restricted_ports(state: &ClusterState) -> Vec<RestrictedPortsAssignment> 
         !service.ports.is_empty() || !address_ports::external(&service.spec.task.container).is_empty()
     });
     services
-        .filter(|service| !allow_lists.for_labels(&service.spec.labels).is_empty())
-        .map(|service| RestrictedPortsAssignment {
-            service_id: service.id.clone(),
-            ports: published_ports(state, service),
-            floating_ip: scope_of(service).map(Address::from),
-            is_protected: is_protected(state, &service.spec, false),
-            audits_protection: is_protected(state, &service.spec, true),
+        .filter_map(|service| {
+            let is_open = allow_lists.for_labels(&service.spec.labels).is_empty();
+            let mut ports = published_ports(state, service);
+            if is_open {
+                // A task on the host's network counts as a process of the host.
+                let is_container = !is_on_host(state, &service.spec);
+                ports.retain(|port| is_container && port.publish_mode() == PublishMode::Host);
+            }
+            (!is_open || !ports.is_empty()).then(|| RestrictedPortsAssignment {
+                service_id: service.id.clone(),
+                ports,
+                floating_ip: scope_of(service).map(Address::from),
+                is_protected: is_protected(state, &service.spec, false),
+                audits_protection: is_protected(state, &service.spec, true),
+                is_open,
+            })
         })
         .collect()
 }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
-    Address, ENDPOINT_POLICY, EgressKey, EndpointKey, EndpointValue, MAX_PORT_RANGES, POLICY_CONFINED,
-    POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED, POLICY_PROTECTED_AUDIT,
-    PortRange, Ports, PublishedKey, RuleKey, Workload,
+    Address, ENDPOINT_POLICY, EgressKey, EndpointKey, EndpointValue, HOST_MODE_PORT, MAX_PORT_RANGES,
+    POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED,
+    POLICY_PROTECTED_AUDIT, PortRange, Ports, PublishedKey, RuleKey, Workload,
 };
 
 use crate::core::map_contents::{Contents, address, endpoint_key, flag_if};
@@ -48,6 +48,14 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
         let protected = flag_if(port.is_protected, POLICY_PROTECTED);
         let audited = POLICY_CONFINED_AUDIT | flag_if(port.audits_protection, POLICY_PROTECTED_AUDIT);
         *contents.restricted_ports.entry(key).or_default() |= POLICY_CONFINED | protected | audited;
+    }
+    for (protocol, port) in &policy.host_ports {
+        let key = PublishedKey {
+            address: Address::default(),
+            protocol: protocol.number().into(),
+            port_be: port.to_be(),
+        };
+        *contents.restricted_ports.entry(key).or_default() |= HOST_MODE_PORT;
     }
     set_flags(contents);
     let mut networks = egress_networks(policy);

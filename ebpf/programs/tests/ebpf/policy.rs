@@ -2,6 +2,7 @@
 //! compares random rules with a reference model.
 
 mod audit;
+mod confined_ipv6;
 mod default_egress;
 mod exclusions;
 mod gateway;

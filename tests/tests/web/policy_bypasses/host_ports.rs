@@ -2,6 +2,7 @@
 //! an address of a node or a bridge.
 
 use anyhow::{Result, ensure};
+use skep_tests::flows::FlowStream;
 use skep_tests::{client, until};
 
 use super::scene::{CLIENT, HOST_PORT, NETWORK, Scene};
@@ -23,6 +24,8 @@ fn check(scene: &Scene<'_>) -> Result<()> {
         );
     }
     let node = scene.fixture.node(1);
+    node.skep(&["net", "isolate", "on", NETWORK, "--audit"])?;
+    assert_ipv6_is_audited(scene)?;
     node.skep(&["net", "isolate", "on", NETWORK])?;
     node.wait_until_all_applied()?;
     assert_confined(scene)?;
@@ -39,6 +42,18 @@ fn check(scene: &Scene<'_>) -> Result<()> {
     node.skep(&["net", "isolate", "off", NETWORK])?;
     scene.set_label(CLIENT, "skep.network.egress=192.168.50.0/24,2001:db8:50::/64")?;
     assert_confined(scene)
+}
+
+fn assert_ipv6_is_audited(scene: &Scene<'_>) -> Result<()> {
+    let flows = FlowStream::start(scene.fixture.node(1), &["--verdict", "audited"])?;
+    for target in scene.targets().into_iter().filter(|target| target.is_ipv6()) {
+        let (address, port) = (target.ip().to_string(), target.port().to_string());
+        until(&format!("the audit of {target}"), DEFAULT_TIMEOUT, || {
+            scene.request(&scene.client, target)?.server_info()?;
+            flows.find(&[("/to/address", address.as_str()), ("/to/port", port.as_str())])
+        })?;
+    }
+    Ok(())
 }
 
 fn assert_confined(scene: &Scene<'_>) -> Result<()> {

@@ -1,11 +1,12 @@
-//! Lists the published ports whose allow lists containers must not bypass.
+//! Lists the published ports whose allow lists containers must not bypass, and the host-mode ports.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use skep_ebpf_loader::RestrictedPort;
+use skep_ebpf_loader::{Protocol, RestrictedPort};
 use skep_model::{Assignments, PublishMode};
 
-use crate::core::ports::protocol_of;
+use crate::core::ports::{ports_in_mode, protocol_of};
 
 pub fn list(assignments: &Assignments) -> Vec<RestrictedPort> {
     let dedicated = assignments
@@ -17,7 +18,11 @@ pub fn list(assignments: &Assignments) -> Vec<RestrictedPort> {
         .chain([None])
         .collect();
     let mut restricted = Vec::new();
-    for service in assignments.restricted_ports.values() {
+    for service in assignments
+        .restricted_ports
+        .values()
+        .filter(|service| !service.is_open)
+    {
         let requested = [service.floating_ip.map(|address| address.ip())];
         for config in &service.ports {
             let (Some(protocol), Ok(port)) = (protocol_of(config.protocol), config.published_port.try_into())
@@ -39,4 +44,11 @@ pub fn list(assignments: &Assignments) -> Vec<RestrictedPort> {
         }
     }
     restricted
+}
+
+/// The host-mode ports of all nodes.
+pub fn host_ports(assignments: &Assignments) -> BTreeSet<(Protocol, u16)> {
+    let services = assignments.restricted_ports.values();
+    let ports = services.flat_map(|service| ports_in_mode(&service.ports, PublishMode::Host));
+    ports.map(|port| (port.protocol, port.number)).collect()
 }

@@ -172,6 +172,7 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         .collect();
     let mut policy = Policy {
         restricted_ports: restricted_ports::list(assignments),
+        host_ports: restricted_ports::host_ports(assignments),
         ..Policy::default()
     };
     let mut compiled: BTreeMap<(&str, bool, bool), Workload> = BTreeMap::new();

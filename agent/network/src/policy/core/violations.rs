@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_ebpf_loader::{DropReason, ViolationKey};
-use skep_model::policy::{ISOLATE_LABEL, NODE_ADDRESS_LABEL};
+use skep_model::policy::{IPV4_ONLY_RULE, ISOLATE_LABEL, NODE_ADDRESS_LABEL};
 use skep_model::{Assignments, EGRESS_LABEL, INGRESS_LABEL, PolicyViolation, allow_list};
 
 use crate::policy::core::rules::identities;
@@ -16,6 +16,7 @@ pub fn rule_label(reason: DropReason) -> Option<&'static str> {
         DropReason::EgressRule => Some(EGRESS_LABEL),
         DropReason::RestrictedPort => Some(allow_list::LABEL),
         DropReason::UnconfirmedAddress => Some(NODE_ADDRESS_LABEL),
+        DropReason::ConfinedIpv6 => Some(IPV4_ONLY_RULE),
         _ => None,
     }
 }

@@ -15,7 +15,7 @@ use crate::maps::{OWN_ADDRESSES, RESTRICTED_PORTS};
 use crate::policy::{self, reject, report};
 use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
 use crate::skb::Skb;
-use crate::{policy_rules, unconfirmed_addresses};
+use crate::{confined_ports, policy_rules};
 
 global! {
     /// Checks a container's packet to its host or to the outside. Returns [`Verdict::UNDECIDED`] if it may
@@ -43,16 +43,15 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
         }
         report(scratch, decision, LocalEnds::SENDER);
     }
-    if scratch.sender.policy & (POLICY_CONFINED | POLICY_CONFINED_AUDIT) != 0
-        && unconfirmed_addresses::is_dialed(scratch) != 0
-    {
-        policy_rules::load_workloads(scratch, 0);
-        let is_audited = scratch.sender.policy & POLICY_CONFINED == 0;
-        let decision = Decision::violation(DropReason::UnconfirmedAddress, is_audited);
-        if !is_audited {
-            return reject(scratch, decision, LocalEnds::SENDER);
+    if scratch.sender.policy & (POLICY_CONFINED | POLICY_CONFINED_AUDIT) != 0 {
+        let decision = confined_ports::evaluate_port(scratch);
+        if decision != Decision::ALLOW {
+            policy_rules::load_workloads(scratch, 0);
+            if decision.is_enforced() {
+                return reject(scratch, decision, LocalEnds::SENDER);
+            }
+            report(scratch, decision, LocalEnds::SENDER);
         }
-        report(scratch, decision, LocalEnds::SENDER);
     }
     if scratch.sender.policy & POLICY_CONFINED != 0
         && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())

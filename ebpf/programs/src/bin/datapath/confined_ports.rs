@@ -1,0 +1,60 @@
+//! Finds the connections to published ports that a confined container may not open, because the firewall
+//! cannot give them a confined source address:
+//!
+//! - That translation exists only for IPv4. The firewall refuses IPv6 too, but cannot report or audit it.
+//! - The firewall redirects the connection to this node's published port. At an address that only a worker
+//!   has reported, the worker could then divert the traffic for any outside server.
+
+use skep_ebpf_common::{DropReason, HOST_MODE_PORT, POLICY_CONFINED, PublishedKey};
+use skep_ebpf_programs::policy_decision::Decision;
+
+use crate::family::Family;
+use crate::global_functions::global;
+use crate::maps::{LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, PUBLISHED, RESTRICTED_PORTS};
+use crate::policy_rules::is_swarm_address;
+use crate::scratch::Scratch;
+
+global! {
+    /// Decides on a packet whose sender is confined, also in audit mode.
+    pub fn evaluate_port(scratch) -> Decision = port_decision
+}
+
+#[inline(always)]
+fn port_decision<A: Family>(scratch: &mut Scratch<A>) -> Decision {
+    let is_audited = scratch.sender.policy & POLICY_CONFINED == 0;
+    let headers = &scratch.packet.headers;
+    let mut key = PublishedKey {
+        address: headers.destination_be.address(),
+        protocol: u16::from(headers.protocol),
+        port_be: headers.tuple.destination_port_be,
+    };
+    let address = &key.address;
+    if A::KEY_BIT != 0 && headers.opens() {
+        if !is_swarm_address(&scratch.network, address) {
+            return Decision::ALLOW;
+        }
+        key.address = Default::default();
+        let key = &key;
+        // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
+        let is_published = unsafe { PUBLISHED.get(key) }.is_some()
+            || unsafe { RESTRICTED_PORTS.get(key) }.is_some_and(|bits| *bits & HOST_MODE_PORT != 0);
+        return match is_published {
+            true => Decision::violation(DropReason::ConfinedIpv6, is_audited),
+            false => Decision::ALLOW,
+        };
+    }
+    let is_unconfirmed = unsafe { NODE_ADDRESSES.get(address) }.is_some_and(|value| *value != 0);
+    // A worker may also report a floating IP, or an address that this node has too.
+    if !is_unconfirmed
+        || headers.destination_be == scratch.network.gateway_be
+        || unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
+        || unsafe { OWN_ADDRESSES.get(address) }.is_some()
+    {
+        return Decision::ALLOW;
+    }
+    key.address = Default::default();
+    match unsafe { PUBLISHED.get(key) } {
+        Some(_) => Decision::violation(DropReason::UnconfirmedAddress, is_audited),
+        None => Decision::ALLOW,
+    }
+}
