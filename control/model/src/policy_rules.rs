@@ -16,7 +16,7 @@ use crate::gateway;
 pub const NONE: &str = "none";
 /// The max number of different port ranges in one label. This is the data plane's capacity for each peer.
 pub const MAX_PORT_RANGES: usize = 16;
-const MAX_RULES_PER_LABEL: usize = 1024;
+pub const MAX_RULES_PER_LABEL: usize = 1024;
 /// The max length of a DNS name without the final dot (RFC 1035, 3.1).
 const MAX_NAME_LEN: usize = 253;
 /// The networks of [`Destination::All`].

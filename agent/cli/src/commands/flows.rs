@@ -13,12 +13,12 @@ use skep_client::output::Format;
 use skep_client::{escape, follow};
 use skep_ebpf_loader::DropReason;
 use skep_host::{say, say_error, terminal};
-use skep_model::api::policy::PolicyList;
 use skep_model::api::status::Status;
-use skep_model::{Flow, FlowEnd, Role};
+use skep_model::{FLOW_RETENTION, Flow, FlowEnd, Role};
 use tokio::time::{Instant, timeout_at};
 
 use self::suggest::Suggestions;
+use self::suggest::swarm::Swarm;
 use super::json_output::{TimeFormat, with_rfc3339};
 use super::service_lookup::with_suggestion;
 use super::tables::table;
@@ -120,13 +120,18 @@ impl Options {
 /// # Errors
 /// Fails if the agent is unreachable or rejects the request, or if there is no such service or node.
 pub async fn run(mut options: Options) -> anyhow::Result<()> {
-    let policy: PolicyList = match options.suggest {
-        true => skep_client::get("/skep/policy").await?,
-        false => PolicyList::default(),
+    let swarm = match options.suggest {
+        true => Swarm::fetch().await?,
+        false => Swarm::default(),
     };
     let path = stream_path(&mut options).await?;
     if let Some(age) = options.since {
-        return print_history(&options, &policy, history::fetch(path, age).await?);
+        return print_history(&options, &swarm, history::fetch(path, age).await?);
+    }
+    let mut suggestions = Suggestions::default();
+    if options.suggest {
+        let age = Duration::from_nanos(FLOW_RETENTION.unsigned_abs());
+        suggestions.learn_names(history::fetch(path, age).await?);
     }
     let mut lines = follow(path).await?;
     let default = if options.suggest {
@@ -139,7 +144,6 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
         say_error!("observing connections for {} seconds", duration.as_secs());
     }
     let deadline = Instant::now() + duration;
-    let mut suggestions = Suggestions::default();
     let mut totals = FlowTotals::default();
     loop {
         let line = match options.follow {
@@ -165,27 +169,21 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
         }
     }
     if options.suggest {
-        say!(
-            "{}",
-            suggestions.format(options.service.as_deref(), &policy.rules)
-        );
+        say!("{}", suggestions.format(options.service.as_deref(), &swarm));
     } else if options.format == Format::Table && !options.follow {
         say!("{}", totals.table());
     }
     Ok(())
 }
 
-fn print_history(options: &Options, policy: &PolicyList, mut flows: Vec<Flow>) -> anyhow::Result<()> {
+fn print_history(options: &Options, swarm: &Swarm, mut flows: Vec<Flow>) -> anyhow::Result<()> {
     flows.retain(|flow| options.matches(flow));
     if options.suggest {
         let mut suggestions = Suggestions::default();
         for flow in &flows {
             suggestions.add(flow);
         }
-        say!(
-            "{}",
-            suggestions.format(options.service.as_deref(), &policy.rules)
-        );
+        say!("{}", suggestions.format(options.service.as_deref(), swarm));
     } else if options.format == Format::Json {
         for flow in &flows {
             let json = serde_json::to_value(flow)?;

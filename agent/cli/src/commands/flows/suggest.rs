@@ -1,13 +1,20 @@
 //! `skep flows --suggest`: derives the labels of network policy from observed connections.
 
+mod comments;
+pub mod swarm;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_ebpf_loader::is_public;
-use skep_model::api::policy::PolicyEntry;
-use skep_model::policy::{AUDIT_LABEL, NODE_ADDRESS_LABEL};
-use skep_model::policy_rules::{Destination, MAX_PORT_RANGES, NONE, parse_egress};
+use skep_model::policy::{AUDIT_LABEL, IPV4_ONLY_RULE, NODE_ADDRESS_LABEL};
+use skep_model::policy_rules::{
+    Destination, MAX_PORT_RANGES, MAX_RULES_PER_LABEL, NONE, count_entries, parse_egress,
+};
 use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL, allow_list, gateway};
+
+use self::comments::Comments;
+use self::swarm::Swarm;
 
 /// The start of Linux's default ephemeral port range.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
@@ -15,14 +22,20 @@ const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 const FIRST_USER_PORT: u16 = 1024;
 /// The port for a peer that was only queried. Any entry lets a name resolve, so this one opens little else.
 const QUERY_PORT: &str = "53/udp";
+/// The max number of public addresses without a name that a label lists. Beyond it, `internet` is suggested.
+const MAX_UNNAMED: usize = 32;
 
 /// The ports of each peer. A port is `None` for a protocol without ports. A peer that was only queried has no
 /// ports.
 type Peers = BTreeMap<String, BTreeSet<Option<String>>>;
 
-/// The observed peers, by service name.
 #[derive(Default)]
-pub struct Suggestions(BTreeMap<String, Observed>);
+pub struct Suggestions {
+    /// The observed peers, by service name.
+    services: BTreeMap<String, Observed>,
+    /// The named destinations in the history, by client service and address.
+    recorded: BTreeMap<(String, String), FlowEnd>,
+}
 
 #[derive(Default)]
 struct Observed {
@@ -30,20 +43,47 @@ struct Observed {
     destinations: Peers,
     /// Descriptions of the traffic for which no entry can be suggested.
     uncovered: BTreeSet<String>,
+    /// The public addresses among the destinations.
+    unnamed: BTreeSet<String>,
+    comments: Comments,
 }
 
 impl Suggestions {
-    /// Adds a flow if it is a container's query, or leads from a container to a server that accepted it.
+    /// Learns the names of destinations from the history. A live observation misses earlier DNS queries.
+    pub fn learn_names(&mut self, mut history: Vec<Flow>) {
+        history.retain(|flow| !flow.to.name.is_empty() && !flow.to.address.is_empty());
+        history.sort_by_key(|flow| flow.at);
+        for Flow { from, to, .. } in history {
+            self.recorded.insert((from.service, to.address.clone()), to);
+        }
+    }
+
     pub fn add(&mut self, flow: &Flow) {
-        let Flow { from, to, .. } = flow;
-        if !flow.dropped.is_empty() || flow.refused || !is_request(flow) {
+        if flow.refused || !is_request(flow) {
             return;
         }
+        let mut flow = flow.clone();
+        let key = (flow.from.service.clone(), flow.to.address.clone());
+        if let Some(recorded) = self.recorded.get(&key).filter(|_| flow.to.name.is_empty()) {
+            flow.to.name.clone_from(&recorded.name);
+            flow.to.other_names.clone_from(&recorded.other_names);
+        }
+        if flow.dropped.is_empty() {
+            self.add_request(&flow);
+        }
+        if let Some(observed) = self.services.get_mut(&flow.from.service) {
+            observed.comments.add(&flow);
+        }
+    }
+
+    /// Adds a flow if it is a container's query, or leads from a container to a server that accepted it.
+    fn add_request(&mut self, flow: &Flow) {
+        let Flow { from, to, .. } = flow;
         for service in [&from.service, &to.service]
             .into_iter()
             .filter(|name| !name.is_empty())
         {
-            self.0.entry(service.clone()).or_default();
+            self.services.entry(service.clone()).or_default();
         }
         let Some(client) = container_name(from) else {
             return;
@@ -56,14 +96,18 @@ impl Suggestions {
             _ if !to.service.is_empty() && to.task.is_empty() => return,
             _ => None,
         };
-        if flow.rule.starts_with(allow_list::LABEL) || flow.rule.starts_with(NODE_ADDRESS_LABEL) {
-            if let Some(observed) = self.0.get_mut(&from.service) {
+        let port_rules = [allow_list::LABEL, NODE_ADDRESS_LABEL, IPV4_ONLY_RULE];
+        if port_rules.iter().any(|rule| flow.rule.starts_with(rule)) {
+            if let Some(observed) = self.services.get_mut(&from.service) {
                 observed
                     .uncovered
                     .insert(format!("port {} ({})", to.port, flow.rule));
             }
         } else if let Some(destination) = destination(to) {
-            if let Some(observed) = self.0.get_mut(&from.service) {
+            if let Some(observed) = self.services.get_mut(&from.service) {
+                if !to.is_swarm_address && destination.parse().is_ok_and(is_public) {
+                    observed.unnamed.insert(destination.clone());
+                }
                 let other_names = to.other_names.iter().filter(|name| is_plain_name(name));
                 for peer in other_names.cloned().chain([destination]) {
                     observed
@@ -73,7 +117,7 @@ impl Suggestions {
                         .insert(port.clone());
                 }
             }
-        } else if let Some(observed) = self.0.get_mut(&to.service)
+        } else if let Some(observed) = self.services.get_mut(&to.service)
             && ![to.service.as_str(), gateway::NAME].contains(&client.as_str())
         {
             observed.clients.entry(client).or_default().insert(port);
@@ -83,9 +127,13 @@ impl Suggestions {
     /// Adds a query. The name must keep resolving, even if the client never connects to it.
     fn add_query(&mut self, flow: &Flow, client: String) {
         let name = &flow.to.name;
-        if let Some(server) = self.0.get_mut(&flow.to.service) {
+        if let Some(server) = self.services.get_mut(&flow.to.service) {
             server.clients.entry(client).or_default();
-        } else if let Some(observed) = self.0.get_mut(&flow.from.service).filter(|_| !flow.unresolved) {
+        } else if let Some(observed) = self
+            .services
+            .get_mut(&flow.from.service)
+            .filter(|_| !flow.unresolved)
+        {
             if is_plain_name(name) {
                 observed.destinations.entry(name.clone()).or_default();
             } else {
@@ -94,16 +142,15 @@ impl Suggestions {
         }
     }
 
-    /// Formats the labels for a stack file, for all services or only for `service`. `current` lists the
-    /// swarm's rules.
-    pub fn format(&self, service: Option<&str>, current: &[PolicyEntry]) -> String {
+    /// Formats the labels for a stack file, for all services or only for `service`.
+    pub fn format(&self, service: Option<&str>, swarm: &Swarm) -> String {
         let chosen = self
-            .0
+            .services
             .iter()
             .filter(|(name, _)| service.is_none_or(|service| service == *name));
         let blocks = chosen
-            .filter(|(name, _)| *name != gateway::NAME)
-            .map(|(name, observed)| observed.format(name, current));
+            .filter(|(name, _)| *name != gateway::NAME && swarm.services.contains(*name))
+            .map(|(name, observed)| observed.format(name, swarm));
         let blocks: Vec<String> = blocks.collect();
         match blocks.is_empty() {
             true => "# no connection of a service was seen".to_string(),
@@ -116,10 +163,9 @@ impl Observed {
     /// Formats the labels of the service `name`. An enforced label stays as it is, so that a suggestion never
     /// removes protection. The others use audit mode, because the observation may have missed a rare
     /// connection.
-    fn format(&self, name: &str, current: &[PolicyEntry]) -> String {
+    fn format(&self, name: &str, swarm: &Swarm) -> String {
         let enforced = |label: &str| {
-            let mut rules = current.iter();
-            let rule = rules.find(|rule| rule.name == name && rule.label == label && !rule.audit)?;
+            let rule = swarm.rule(name, label).filter(|rule| !rule.audit)?;
             Some(rule.allows.split_whitespace().collect::<String>())
         };
         let (from, egress) = (enforced(INGRESS_LABEL), enforced(EGRESS_LABEL));
@@ -129,15 +175,41 @@ impl Observed {
             (Some(_), None) => "egress",
             (Some(_), Some(_)) => "false",
         };
-        let from = from.unwrap_or_else(|| label_value(&self.clients));
-        let egress = egress.unwrap_or_else(|| label_value(&self.destinations));
+        let uncovered = self.uncovered.iter();
+        let mut comments =
+            Vec::from_iter(uncovered.map(|traffic| format!("no entry is suggested for {traffic}")));
+        comments.extend(self.comments.list(name, swarm));
+        let from = from.unwrap_or_else(|| commented_value(INGRESS_LABEL, &self.clients, &mut comments));
+        let egress = egress.unwrap_or_else(|| self.egress_value(&mut comments));
         let mut heading = format!("# {name}");
-        for traffic in &self.uncovered {
-            heading += &format!("\n# no entry is suggested for {}", traffic.escape_debug());
+        for comment in comments {
+            heading += &format!("\n# {}", comment.escape_debug());
         }
         format!(
             "{heading}\ndeploy:\n  labels:\n    {INGRESS_LABEL}: \"{from}\"\n    {EGRESS_LABEL}: \"{egress}\"\n    {AUDIT_LABEL}: \"{audit}\""
         )
+    }
+
+    fn egress_value(&self, comments: &mut Vec<String>) -> String {
+        let mut peers = self.destinations.clone();
+        let count = self.unnamed.len();
+        if count > MAX_UNNAMED {
+            let unnamed = self.unnamed.iter();
+            let ports = unnamed
+                .filter_map(|address| peers.remove(address))
+                .flatten()
+                .collect();
+            peers.insert("internet".to_string(), ports);
+            comments.push(format!(
+                "internet stands for {count} public addresses without a known name"
+            ));
+        } else if count > 0 {
+            let addresses = Vec::from_iter(self.unnamed.iter().map(String::as_str)).join(", ");
+            comments.push(format!(
+                "no name is known for {addresses}; use a name if the address can change"
+            ));
+        }
+        commented_value(EGRESS_LABEL, &peers, comments)
     }
 }
 
@@ -182,9 +254,6 @@ fn destination(end: &FlowEnd) -> Option<String> {
     }
     Some(match end.name.as_str() {
         name if is_plain_name(name) => name.to_string(),
-        // The destination's DNS name is unknown, because the container resolved it before the observation
-        // began. The name's addresses may change, so suggest `internet` instead of this address.
-        _ if is_public(address) && !end.is_swarm_address => "internet".to_string(),
         _ => address.to_string(),
     })
 }
@@ -198,15 +267,39 @@ fn is_plain_name(name: &str) -> bool {
     !is_special && matches!(&rules[..], [rule] if rule.peer == Destination::Name(name.to_string()))
 }
 
+/// Like [`label_value`], and adds a comment if the traffic exceeds a limit of labels.
+fn commented_value(label: &str, peers: &Peers, comments: &mut Vec<String>) -> String {
+    let value = label_value(peers);
+    if count_ports(peers) > MAX_PORT_RANGES {
+        comments.push(format!(
+            "{label} opens all ports, because over {MAX_PORT_RANGES} were used"
+        ));
+    }
+    if count_entries(&value) > MAX_RULES_PER_LABEL {
+        comments.push(format!("shorten {label} to {MAX_RULES_PER_LABEL} entries"));
+    }
+    value
+}
+
+/// The number of different ports that the entries for these peers need.
+fn count_ports(peers: &Peers) -> usize {
+    let mut ports: BTreeSet<&str> = BTreeSet::new();
+    for own in peers.values().filter(|own| !own.contains(&None)) {
+        ports.extend(own.iter().flatten().map(String::as_str));
+        ports.extend(own.is_empty().then_some(QUERY_PORT));
+    }
+    ports.len()
+}
+
 fn label_value(peers: &Peers) -> String {
+    let has_too_many_ports = count_ports(peers) > MAX_PORT_RANGES;
     let mut peers = peers.clone();
     for ports in peers.values_mut().filter(|ports| ports.is_empty()) {
         ports.insert(Some(QUERY_PORT.to_string()));
     }
-    let ports: BTreeSet<_> = peers.values().flatten().collect();
     let mut entries = Vec::new();
     for (peer, peer_ports) in &peers {
-        if peer_ports.contains(&None) || ports.len() > MAX_PORT_RANGES {
+        if peer_ports.contains(&None) || has_too_many_ports {
             entries.push(peer.clone());
             continue;
         }

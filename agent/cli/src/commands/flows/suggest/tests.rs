@@ -1,5 +1,8 @@
 //! Tests the labels that are suggested for observed traffic.
 
+use serde_json::json;
+use skep_model::api::ingress::{AllowLists, ServiceAllowList};
+use skep_model::api::policy::PolicyEntry;
 use skep_model::policy_rules::parse_ingress;
 
 use super::*;
@@ -11,6 +14,21 @@ fn end(service: &str, address: &str, port: u16) -> FlowEnd {
         port,
         ..FlowEnd::default()
     }
+}
+
+/// `web` publishes the port 8080. `db` publishes the port 5432, with an allow list.
+fn swarm(rules: Vec<PolicyEntry>) -> Swarm {
+    let services = [("web", 8080), ("db", 5432)].map(|(name, port)| {
+        json!({"Spec": {"Name": name}, "Endpoint": {"Ports": [{"Protocol": "tcp", "PublishedPort": port}]}})
+    });
+    let lists = AllowLists {
+        allow: vec!["all".to_string()],
+        services: vec![ServiceAllowList {
+            service: "db".to_string(),
+            allow: vec!["10.0.0.0/8".to_string()],
+        }],
+    };
+    Swarm::new(rules, &services, &lists)
 }
 
 #[test]
@@ -35,11 +53,11 @@ fn an_enforced_label_stays_enforced() {
         (true, false, ["web:5432/tcp", "internet", "from"]),
         (true, true, ["web:5432/tcp", "none", "true"]),
     ] {
-        let current = [
+        let current = vec![
             rule(INGRESS_LABEL, "web,\n backup", audits_from),
             rule(EGRESS_LABEL, "internet", audits_egress),
         ];
-        let text = suggestions.format(Some("db"), &current);
+        let text = suggestions.format(Some("db"), &swarm(current));
         let values: Vec<&str> = text.split('"').skip(1).step_by(2).collect();
         assert_eq!(values, expected);
     }
@@ -73,14 +91,14 @@ fn requests_become_valid_labels() {
             ..Flow::default()
         });
     }
-    let from = label_value(&suggestions.0["db"].clients);
-    let out = label_value(&suggestions.0["web"].destinations);
+    let from = label_value(&suggestions.services["db"].clients);
+    let out = label_value(&suggestions.services["web"].destinations);
     assert_eq!(from, "web:5432/tcp");
-    assert_eq!(out, "api.example.com:443/tcp,[fd00::7]:25/tcp,internet:80/tcp");
+    assert_eq!(out, "203.0.113.8:80/tcp,api.example.com:443/tcp,[fd00::7]:25/tcp");
     assert!(parse_ingress(&from).is_ok() && parse_egress(&out).is_ok());
     assert!(
         suggestions
-            .format(Some("web"), &[])
+            .format(Some("web"), &swarm(Vec::new()))
             .contains("skep.network.from: \"none\"")
     );
 }
@@ -158,7 +176,7 @@ fn every_kind_of_outgoing_request_gets_an_entry() {
         (vec![ping], "none"),
     ] {
         let suggestions = suggest(&flows);
-        let observed = suggestions.0.get("web");
+        let observed = suggestions.services.get("web");
         let label = observed.map_or_else(|| NONE.to_string(), |web| label_value(&web.destinations));
         assert_eq!(label, expected, "{flows:?}");
     }
@@ -173,7 +191,7 @@ fn a_hidden_name_needs_an_entry_but_a_ping_to_a_virtual_ip_does_not() {
         ..from_web("icmp", 0, end("db", "10.0.1.3", 0))
     };
     let suggestions = suggest(&[hidden, ping]);
-    assert_eq!(label_value(&suggestions.0["db"].clients), "web:53/udp");
+    assert_eq!(label_value(&suggestions.services["db"].clients), "web:53/udp");
 }
 
 #[test]
@@ -182,6 +200,10 @@ fn traffic_without_an_entry_is_listed() {
         rule: format!("{} of db", allow_list::LABEL),
         ..from_web("tcp", 40_000, end("db", "192.168.7.1", 5432))
     };
+    let ipv6 = Flow {
+        rule: IPV4_ONLY_RULE.to_string(),
+        ..from_web("tcp", 40_000, end("", "2001:db8::1", 8080))
+    };
     let names = [
         "*.example.com",
         "10.0.0.1",
@@ -189,9 +211,102 @@ fn traffic_without_an_entry_is_listed() {
         "a.test:22",
         "1.0.0.10.in-addr.arpa",
     ];
-    for flow in names.map(query).into_iter().chain([restricted]) {
-        let text = suggest(&[flow]).format(Some("web"), &[]);
+    for flow in names.map(query).into_iter().chain([restricted, ipv6]) {
+        let text = suggest(&[flow]).format(Some("web"), &swarm(Vec::new()));
         assert!(text.contains("# no entry is suggested"), "{text}");
         assert!(text.contains("skep.network.egress: \"none\""), "{text}");
+    }
+}
+
+fn text_for(flows: &[Flow]) -> String {
+    suggest(flows).format(None, &swarm(Vec::new()))
+}
+
+#[test]
+fn an_entry_that_is_wider_than_the_traffic_has_a_comment() {
+    let to = |last: u16, port| from_web("tcp", 40_000, end("", &format!("203.0.113.{last}"), port));
+    for (flows, label, comment) in [
+        (
+            vec![to(1, 53)],
+            "203.0.113.1:53/tcp",
+            "no name is known for 203.0.113.1",
+        ),
+        (
+            Vec::from_iter((1..=33).map(|last| to(last, 443))),
+            "internet:443/tcp",
+            "for 33 public",
+        ),
+        (
+            Vec::from_iter((1..=17).map(|port| to(1, port))),
+            "203.0.113.1",
+            "opens all ports",
+        ),
+    ] {
+        let text = text_for(&flows);
+        assert!(text.contains(&format!("egress: \"{label}\"")), "{text}");
+        assert!(text.contains(comment), "{text}");
+    }
+}
+
+#[test]
+fn a_live_flow_gets_its_name_from_the_history() {
+    let live = from_web("tcp", 40_000, end("", "203.0.113.7", 443));
+    let mut recorded = live.clone();
+    recorded.to.name = "api.test".to_string();
+    let mut suggestions = Suggestions::default();
+    suggestions.learn_names(vec![recorded]);
+    suggestions.add(&live);
+    assert_eq!(
+        label_value(&suggestions.services["web"].destinations),
+        "api.test:443/tcp"
+    );
+}
+
+#[test]
+fn a_removed_service_gets_no_labels() {
+    let text = text_for(&[from_web("tcp", 40_000, end("removed", "10.0.1.9", 80))]);
+    assert!(text.contains("# web") && !text.contains("removed"), "{text}");
+}
+
+#[test]
+fn a_published_port_that_rules_would_close_has_a_comment() {
+    let text = |address, port| {
+        let to = FlowEnd {
+            is_swarm_address: true,
+            ..end("", address, port)
+        };
+        text_for(&[from_web("tcp", 40_000, to)])
+    };
+    assert!(text("192.168.7.1", 5432).contains("allow list of port 5432/tcp"));
+    assert!(text("2001:db8::1", 8080).contains("only over IPv4"));
+    assert!(text("192.168.7.1", 8080).starts_with("# web\ndeploy:"));
+    assert!(text("2001:db8::1", 22).starts_with("# web\ndeploy:"));
+}
+
+#[test]
+fn a_listed_name_that_is_still_audited_needs_a_restart() {
+    let mut allowed = from_web("tcp", 40_000, end("", "203.0.113.7", 443));
+    allowed.to.name = "api.x.test".to_string();
+    allowed.at = 2;
+    for (allows, audited_at, expected) in [
+        ("api.x.test:443/tcp", 3, true),
+        ("*.x.test", 3, true),
+        ("*.x.test", 1, false),
+        ("api.x.test:80", 3, false),
+    ] {
+        let audited = Flow {
+            at: audited_at,
+            rule: format!("{EGRESS_LABEL} of web"),
+            ..allowed.clone()
+        };
+        let rule = PolicyEntry {
+            name: "web".to_string(),
+            label: EGRESS_LABEL.to_string(),
+            allows: allows.to_string(),
+            audit: true,
+            ..PolicyEntry::default()
+        };
+        let text = suggest(&[audited, allowed.clone()]).format(None, &swarm(vec![rule]));
+        assert_eq!(text.contains("restart web"), expected, "{allows}: {text}");
     }
 }
