@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_ebpf_loader::is_public;
-use skep_model::policy::{AUDIT_LABEL, IPV4_ONLY_RULE, NODE_ADDRESS_LABEL};
+use skep_model::api::policy::PolicyEntry;
+use skep_model::policy::{AUDIT_LABEL, IPV4_ONLY_RULE, ISOLATE_LABEL, NODE_ADDRESS_LABEL};
 use skep_model::policy_rules::{
     Destination, MAX_PORT_RANGES, MAX_RULES_PER_LABEL, NONE, count_entries, parse_egress,
 };
@@ -88,6 +89,14 @@ impl Suggestions {
         let Some(client) = container_name(from) else {
             return;
         };
+        // Only the server's label admits a client on an isolated network, and a plain container has no label.
+        if flow.rule.starts_with(ISOLATE_LABEL) && to.service.is_empty() {
+            if let Some(observed) = self.services.get_mut(&from.service) {
+                let server = container_name(to).unwrap_or_else(|| to.name.clone());
+                observed.uncovered.insert(format!("{server} ({})", flow.rule));
+            }
+            return;
+        }
         let port = match flow.protocol.as_str() {
             "dns" => return self.add_query(flow, client),
             "tcp" => Some(format!("{}/tcp", to.port)),
@@ -179,7 +188,7 @@ impl Observed {
         let mut comments =
             Vec::from_iter(uncovered.map(|traffic| format!("no entry is suggested for {traffic}")));
         comments.extend(self.comments.list(name, swarm));
-        let from = from.unwrap_or_else(|| commented_value(INGRESS_LABEL, &self.clients, &mut comments));
+        let from = from.unwrap_or_else(|| self.ingress_value(swarm.rule(name, INGRESS_LABEL), &mut comments));
         let egress = egress.unwrap_or_else(|| self.egress_value(&mut comments));
         let mut heading = format!("# {name}");
         for comment in comments {
@@ -188,6 +197,31 @@ impl Observed {
         format!(
             "{heading}\ndeploy:\n  labels:\n    {INGRESS_LABEL}: \"{from}\"\n    {EGRESS_LABEL}: \"{egress}\"\n    {AUDIT_LABEL}: \"{audit}\""
         )
+    }
+
+    /// Keeps the entries of the `current` label whose peers were not observed. Such an entry may let its peer
+    /// resolve the service's name on an isolated network, and allowed queries are not reported.
+    fn ingress_value(&self, current: Option<&PolicyEntry>, comments: &mut Vec<String>) -> String {
+        let mut peers = Peers::new();
+        for entry in current
+            .iter()
+            .flat_map(|rule| rule.allows.split(','))
+            .map(str::trim)
+        {
+            let (peer, port) = match entry.split_once(':') {
+                Some((peer, port)) => (peer, Some(port.to_string())),
+                None => (entry, None),
+            };
+            if peer != NONE && !self.clients.contains_key(peer) {
+                peers.entry(peer.to_string()).or_default().insert(port);
+            }
+        }
+        if !peers.is_empty() {
+            let kept = Vec::from_iter(peers.keys().map(String::as_str)).join(", ");
+            comments.push(format!("the entries for {kept} are kept from the current label"));
+        }
+        peers.extend(self.clients.clone());
+        commented_value(INGRESS_LABEL, &peers, comments)
     }
 
     fn egress_value(&self, comments: &mut Vec<String>) -> String {

@@ -2,7 +2,6 @@
 
 use serde_json::json;
 use skep_model::api::ingress::{AllowLists, ServiceAllowList};
-use skep_model::api::policy::PolicyEntry;
 use skep_model::policy_rules::parse_ingress;
 
 use super::*;
@@ -50,8 +49,8 @@ fn an_enforced_label_stays_enforced() {
     for (audits_from, audits_egress, expected) in [
         (false, false, ["web,backup", "internet", "false"]),
         (false, true, ["web,backup", "none", "egress"]),
-        (true, false, ["web:5432/tcp", "internet", "from"]),
-        (true, true, ["web:5432/tcp", "none", "true"]),
+        (true, false, ["backup,web:5432/tcp", "internet", "from"]),
+        (true, true, ["backup,web:5432/tcp", "none", "true"]),
     ] {
         let current = vec![
             rule(INGRESS_LABEL, "web,\n backup", audits_from),
@@ -204,6 +203,18 @@ fn traffic_without_an_entry_is_listed() {
         rule: IPV4_ONLY_RULE.to_string(),
         ..from_web("tcp", 40_000, end("", "2001:db8::1", 8080))
     };
+    let isolated = |mut flow: Flow| {
+        flow.rule = format!("{ISOLATE_LABEL} of proxy");
+        flow
+    };
+    let mut to_plain = from_web("tcp", 40_000, end("", "10.0.1.9", 80));
+    to_plain.to.task = "plain".to_string();
+    let others = [
+        restricted,
+        ipv6,
+        isolated(to_plain),
+        isolated(query("plain.test")),
+    ];
     let names = [
         "*.example.com",
         "10.0.0.1",
@@ -211,7 +222,7 @@ fn traffic_without_an_entry_is_listed() {
         "a.test:22",
         "1.0.0.10.in-addr.arpa",
     ];
-    for flow in names.map(query).into_iter().chain([restricted, ipv6]) {
+    for flow in names.map(query).into_iter().chain(others) {
         let text = suggest(&[flow]).format(Some("web"), &swarm(Vec::new()));
         assert!(text.contains("# no entry is suggested"), "{text}");
         assert!(text.contains("skep.network.egress: \"none\""), "{text}");
@@ -309,4 +320,18 @@ fn a_listed_name_that_is_still_audited_needs_a_restart() {
         let text = suggest(&[audited, allowed.clone()]).format(None, &swarm(vec![rule]));
         assert_eq!(text.contains("restart web"), expected, "{allows}: {text}");
     }
+}
+
+#[test]
+fn a_repeated_suggestion_keeps_the_entry_for_a_query() {
+    let rule = PolicyEntry {
+        name: "db".to_string(),
+        label: INGRESS_LABEL.to_string(),
+        allows: "blog:53/udp,web:53/udp".to_string(),
+        audit: true,
+        ..PolicyEntry::default()
+    };
+    let flow = from_web("tcp", 40_000, end("db", "10.0.1.3", 5432));
+    let text = suggest(&[flow]).format(Some("db"), &swarm(vec![rule]));
+    assert!(text.contains("from: \"blog:53/udp,web:5432/tcp\""), "{text}");
 }
