@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use skep_ebpf_loader::{DropReason, FlowSample, link_local_address};
 use skep_model::ingress_ipv6::dual_stack;
@@ -20,6 +20,9 @@ use crate::policy::core::violations::rule_label;
 /// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not
 /// counted.
 const MAX_FLOWS_PER_BATCH: usize = 8192;
+/// The destination of router solicitations (RFC 4861).
+const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
+const ICMPV6: u8 = 58;
 
 #[derive(Debug, Default)]
 pub struct FlowAggregator {
@@ -32,6 +35,10 @@ impl FlowAggregator {
     pub fn add(&mut self, mut sample: FlowSample) {
         // Skips the ARP requests that containers send before they open a connection.
         if sample.endpoints.is_none() && sample.dropped.is_none() {
+            return;
+        }
+        // Each new container solicits routers. These drops are harmless, and would hide those that matter.
+        if sample.protocol == ICMPV6 && sample.endpoints.is_some_and(|(_, to)| to.ip() == ALL_ROUTERS) {
             return;
         }
         let packets = take(&mut sample.packets);
@@ -414,7 +421,7 @@ fn services_by_port(assignments: &Assignments) -> BTreeMap<(u8, u16), &str> {
 fn protocol_label(number: u8) -> String {
     match number {
         0 => String::new(),
-        1 | 58 => "icmp".to_string(),
+        1 | ICMPV6 => "icmp".to_string(),
         6 => "tcp".to_string(),
         17 => "udp".to_string(),
         number => number.to_string(),

@@ -215,3 +215,16 @@ fn only_an_isolated_network_is_named_as_the_rule() {
     network.labels.insert("skep.network.isolate".into(), "on".into());
     assert_eq!(text(&network), "skep.network.isolate of back");
 }
+
+#[test]
+fn a_router_solicitation_is_not_shown() {
+    for (destination, is_hidden) in [("[ff02::2]:0", true), ("[ff02::1]:0", false)] {
+        let mut sums = FlowAggregator::default();
+        sums.add(FlowSample {
+            protocol: ICMPV6,
+            dropped: Some(DropReason::UnsupportedProtocol),
+            ..flow_sample("[fe80::1]:0", destination, 4097)
+        });
+        assert_eq!(sums.is_empty(), is_hidden, "{destination}");
+    }
+}
