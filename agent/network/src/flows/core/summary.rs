@@ -59,6 +59,19 @@ impl FlowAggregator {
         self.samples.is_empty() && self.queries.is_empty()
     }
 
+    /// Gives earlier flows the names that their senders have resolved since. Returns the flows that changed.
+    pub fn rename(&self, earlier: &mut [Flow]) -> Vec<Flow> {
+        let mut changed = Vec::new();
+        for flow in earlier {
+            let before = flow.to.clone();
+            self.queries.name_destination(flow);
+            if flow.to != before {
+                changed.push(flow.clone());
+            }
+        }
+        changed
+    }
+
     /// Returns the totals as flows with names, and resets them.
     pub fn take_flows(
         &mut self,

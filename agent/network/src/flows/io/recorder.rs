@@ -10,7 +10,7 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, disk};
 use skep_ebpf_loader::{DatapathError, FlowSample, HISTORY_SHARED_ENTRIES, TrafficKinds};
 use skep_host::error_format::chain;
-use skep_model::{Assignments, FlowHistory, Nanos, Timestamp};
+use skep_model::{Assignments, Flow, FlowHistory, Nanos, Timestamp};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -113,6 +113,7 @@ pub fn start(setup: Setup) -> (RecorderHandle, impl Future<Output = ()> + Send +
         history: History::default(),
         dns_events: 0,
         kinds_in_period: 0,
+        flows_in_period: Vec::new(),
         save_at: None,
     };
     (RecorderHandle(sender), recorder.run(requests))
@@ -128,6 +129,9 @@ struct Recorder {
     /// The number of DNS events since the last collection.
     dns_events: usize,
     kinds_in_period: usize,
+    /// The flows of those kinds. The data plane records a kind once in a period, so it does not report a
+    /// later connection to another name of the same address.
+    flows_in_period: Vec<Flow>,
     /// When the file should be written. `None` if it is up to date.
     save_at: Option<Instant>,
 }
@@ -165,6 +169,7 @@ impl Recorder {
     async fn next_period(&mut self) {
         self.collect();
         self.kinds_in_period = 0;
+        self.flows_in_period = Vec::new();
         if let Err(error) = self.setup.kinds.begin_period() {
             tracing::warn!(error = %chain(&error), "cannot begin a period of the flow history");
         }
@@ -224,7 +229,11 @@ impl Recorder {
             Arc::make_mut(&mut all_assignments).extend([Assignments::clone(&self.assignments)]);
         }
         Arc::make_mut(&mut all_locals).extend(Endpoints::clone(&self.locals));
-        let flows = self.aggregator.take_flows(&all_assignments, &all_locals, now);
+        let mut flows = self.aggregator.take_flows(&all_assignments, &all_locals, now);
+        let renamed = self.aggregator.rename(&mut self.flows_in_period);
+        let with_address = flows.iter().filter(|flow| !flow.to.address.is_empty());
+        self.flows_in_period.extend(with_address.cloned());
+        flows.splice(..0, renamed);
         let has_new = self.history.add(flows, now);
         self.save_within(if has_new { Duration::ZERO } else { REFRESH_INTERVAL });
     }

@@ -140,6 +140,30 @@ async fn a_short_job_keeps_its_names_after_a_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_second_name_for_an_address_counts_within_the_period() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = Agent::start(dir.path()).await;
+    agent.assign(with_job()).await;
+    let resolve = async |name: &str| {
+        let resolved = DnsEvent {
+            client: "10.0.1.10".parse().unwrap(),
+            name: name.to_string(),
+            addresses: Some(vec!["203.0.113.7".parse().unwrap()]),
+            violations: Vec::new(),
+        };
+        agent.dns_events.send(resolved).unwrap();
+        let mut flows = agent.handle.read(FLOW_RETENTION).await.unwrap().flows;
+        flows.retain(|flow| flow.to.port == 443);
+        Vec::from_iter(flows.into_iter().map(|flow| flow.to.name))
+    };
+    agent.connect("203.0.113.7:443");
+    assert_eq!(resolve("a.test").await, ["a.test"]);
+    assert_eq!(resolve("b.test").await, ["a.test", "b.test"]);
+    sleep(PERIOD).await;
+    assert_eq!(resolve("c.test").await, ["a.test", "b.test"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn known_traffic_is_saved_rarely_and_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(FILE);
