@@ -18,6 +18,7 @@ use skep_model::*;
 use super::state::*;
 use host_names::HostIndex;
 pub use host_names::stack_of;
+pub(crate) use host_network::is_on_host;
 
 /// A label of the gateway service that says whether Traefik labels need `traefik.enable=true`. If it is
 /// false, the gateway serves any service with router labels. The default is true, so removing the label

@@ -29,6 +29,7 @@ mod scalability;
 mod script;
 mod service_groups;
 mod unmatched_peers;
+mod update_spread;
 mod updates;
 mod version_conflicts;
 mod volume_affinity;

@@ -58,7 +58,7 @@ fn getting_started_works(machines: &Machines) -> Result<()> {
     add_hosts(machines, install, token)?;
     run_block(first, spread)?;
     let nodes = task_nodes(first)?;
-    ensure!(nodes.len() > 1, "the tasks run only on {nodes:?}");
+    ensure!(nodes.len() == 3, "the tasks run only on {nodes:?}");
 
     run_block(first, floating_ip)?;
     switch_a_host_off(machines, requests, check)

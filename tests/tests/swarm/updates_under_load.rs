@@ -256,6 +256,8 @@ fn a_stop_waits_for_the_connections(fixture: &Fixture) -> Result<()> {
         "skep.drain=60s",
         "--update-order",
         "start-first",
+        // The new task must start on another node, so that the open connection needs a route.
+        "--replicas-max-per-node=1",
     ];
     create(fixture, "web", &options, &[])?;
     swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;

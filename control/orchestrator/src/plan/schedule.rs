@@ -5,7 +5,7 @@
 //!
 //! In Swarm: swarmkit manager/scheduler.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
@@ -57,6 +57,9 @@ pub(super) fn schedule<'a>(
         )
     });
     let mut loads = loads.updated(round.state);
+    for service_id in BTreeSet::from_iter(pending.iter().map(|task| &task.service_id)) {
+        loads.mark_replaced(round.state, service_id);
+    }
     let failures = failures.by_version(round.now);
     for tasks in groups(round.state, pending) {
         if round.plan.steps.len() >= MAX_STEPS_PER_ROUND {
@@ -178,7 +181,8 @@ fn fast_path_nodes<'a>(
         filters.fits(info).is_ok()
             && filters.penalty(info.node) == 0
             && filters.group_shortfall(info) == 0
-            && info.service_tasks(filters.service_id) == 0
+            && filters.service_tasks(info) == 0
+            && !filters.may_conflict(info)
             && !filters.lacks_image(info.node)
     };
     if !filters.preference.is_empty() {
@@ -290,6 +294,7 @@ fn rank(filters: &TaskFilters, info: &NodeInfo, index: usize) -> NodeRank {
         free_share: if filters.packed { info.free_share() } else { 0 },
         service_tasks: filters.service_tasks(info),
         lacks_data: !filters.preference.contains(&info.node.id),
+        may_conflict: filters.may_conflict(info),
         lacks_image: filters.lacks_image(info.node),
         tasks: info.tasks,
         index,

@@ -23,6 +23,8 @@ pub struct NodeRank {
     /// Whether the task prefers other nodes because of its volumes. This ranks below the spread, so that
     /// replicas that began on one node do not stay there.
     pub lacks_data: bool,
+    /// See `TaskFilters::may_conflict`.
+    pub may_conflict: bool,
     /// See `TaskFilters::lacks_image`.
     pub lacks_image: bool,
     pub tasks: usize,
@@ -115,6 +117,7 @@ mod tests {
             free_share: 0,
             service_tasks: of_service,
             lacks_data: false,
+            may_conflict: false,
             lacks_image: false,
             tasks: of_service,
             index: number,

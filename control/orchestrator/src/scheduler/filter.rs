@@ -18,7 +18,7 @@ use crate::state::*;
 use crate::task_failures::FailureCounts;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::placement::{DataPlacement, DataPreference};
-use crate::{imported_services, placement_labels};
+use crate::{gateway, imported_services, placement_labels};
 
 /// Why a node cannot take a task. The filters are checked in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -167,17 +167,17 @@ impl<'a> TaskFilters<'a> {
         self.data.record.filter(|_| !self.task.preassigned)
     }
 
-    /// The number of the service's tasks on the node, for spreading. On the node with the slot's data, a task
-    /// that is being replaced with `start-first` does not count, or it would push its successor off the data.
+    /// The number of the service's tasks on the node, for spreading. Replaced tasks do not count.
     pub fn service_tasks(&self, info: &NodeInfo) -> usize {
-        let count = info.service_tasks(self.service_id);
-        if count == 0 || self.preference.previous != Some(&info.node.id) {
-            return count;
-        }
-        let mut tasks = self.state.tasks.by(By::LiveOn, &info.node.id);
-        let is_predecessor =
-            |old: &Task| old.service_id == self.task.service_id && old.slot == self.task.slot;
-        count - usize::from(tasks.any(|old| is_predecessor(old) && should_run(old)))
+        info.service_tasks(self.service_id) - info.replaced_tasks(self.service_id)
+    }
+
+    /// Whether the task would share the network `host` with a task that is being replaced. Both probably
+    /// listen on the same ports, which the scheduler does not know.
+    pub fn may_conflict(&self, info: &NodeInfo) -> bool {
+        let service = || self.state.services.get(self.service_id);
+        info.replaced_tasks(self.service_id) > 0
+            && service().is_some_and(|service| gateway::is_on_host(self.state, &service.spec))
     }
 
     /// The reason why the task's volumes rule out all nodes, if they do.

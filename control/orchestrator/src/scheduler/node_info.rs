@@ -27,9 +27,11 @@ pub struct Load {
     pub memory: i64,
     pub generic: ResourcePool,
     pub host_ports: BTreeSet<PortKey>,
-    /// The number of tasks on the node, excluding those that were asked to stop.
+    /// The number of tasks on the node, excluding those that were asked to stop or are marked as replaced.
     pub tasks: usize,
     by_service: SharedMap<ServiceId, usize>,
+    /// How many of the tasks in `by_service` are marked as replaced.
+    replaced: SharedMap<ServiceId, usize>,
 }
 
 /// Every node with its load, ordered by node id. Reads all live tasks.
@@ -61,6 +63,7 @@ impl<'a> NodeInfo<'a> {
             host_ports: BTreeSet::new(),
             tasks: 0,
             by_service: SharedMap::default(),
+            replaced: SharedMap::default(),
         });
         let mut info = NodeInfo { node, load };
         for task in state.tasks.by(By::LiveOn, node_id) {
@@ -107,8 +110,20 @@ impl<'a> NodeInfo<'a> {
         true
     }
 
+    /// Excludes one of the node's tasks from spreading, because it stops when its successor runs. The task
+    /// still holds its reservations and ports, and counts against `--replicas-max-per-node`.
+    pub(super) fn mark_replaced(&mut self, task: &Task) {
+        let load = Arc::make_mut(&mut self.load);
+        load.tasks -= 1;
+        *load.replaced.get_or_default(&task.service_id) += 1;
+    }
+
     pub fn service_tasks(&self, service_id: &ServiceId) -> usize {
         self.by_service.get(service_id).copied().unwrap_or(0)
+    }
+
+    pub fn replaced_tasks(&self, service_id: &ServiceId) -> usize {
+        self.replaced.get(service_id).copied().unwrap_or(0)
     }
 
     /// Measures how empty the node is. Returns the unreserved fraction of its CPUs plus the unreserved

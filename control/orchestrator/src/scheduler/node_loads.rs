@@ -1,7 +1,7 @@
 //! Caches the load of every node (`node_info.rs`) between planning rounds, and orders the nodes by their
 //! number of tasks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
@@ -64,6 +64,27 @@ impl Loads {
             }
         }
         next
+    }
+
+    /// Marks the service's tasks that have a successor in their slot, as with `start-first`. New tasks are
+    /// then spread as if these had already stopped. Do not call [`Loads::updated`] afterwards.
+    pub fn mark_replaced(&mut self, state: &ClusterState, service_id: &ServiceId) {
+        // The runs of a job may overlap in a slot, and do not replace each other.
+        let is_wanted = |task: &&Task| should_run(task) && !has_ended(task) && task.job_iteration.is_none();
+        let tasks = state.tasks.by(By::Service, service_id).map(|task| &**task);
+        let mut slots: BTreeMap<SlotKey, Vec<&Task>> = BTreeMap::new();
+        for task in tasks.filter(is_wanted) {
+            slots.entry(slot_key_of(task)).or_default().push(task);
+        }
+        for mut slot in slots.into_values() {
+            slot.sort_by_key(|task| (task.meta.created_at, &task.id));
+            for old in slot.into_iter().rev().skip(1).filter(|old| is_live(old)) {
+                if let Some(mut info) = self.node_info(state, &old.node_id) {
+                    info.mark_replaced(old);
+                    self.put(&info);
+                }
+            }
+        }
     }
 
     /// Stores the node's new load.

@@ -176,7 +176,7 @@ fn start_first_with_drain(replicas: u64, node: usize, seconds: i64) -> Scenario 
 /// until its replacement runs. The replacement then fails, which must pause the update.
 #[test]
 fn replacement_is_monitored_although_drained_task_outlasts_monitor_time() {
-    let mut case = start_first_with_drain(1, 1, 4);
+    let mut case = start_first_with_drain(1, 0, 4);
     case.courses = vec![
         TaskBehaviour::runs(),
         TaskBehaviour::Runs(1, Some((0, End::Fails))),
@@ -188,9 +188,9 @@ fn replacement_is_monitored_although_drained_task_outlasts_monitor_time() {
 /// The new task's node is drained, and becomes active again before the replacement runs. The task stays.
 #[test]
 fn update_completes_if_a_drain_ends_during_the_monitor_time() {
-    let mut case = start_first_with_drain(1, 1, 1);
+    let mut case = start_first_with_drain(1, 0, 1);
     case.disturbances
-        .push((2, 1, Disturbance::Availability(Availability::Active)));
+        .push((2, 0, Disturbance::Availability(Availability::Active)));
     case.courses = vec![
         TaskBehaviour::runs(),
         TaskBehaviour::Runs(9, None),
@@ -218,7 +218,7 @@ fn two_failed_tasks_of_one_slot_count_as_one_failure() {
 /// serve until the next new task runs.
 #[test]
 fn old_task_keeps_serving_if_drained_new_task_may_not_restart() {
-    let mut case = start_first_with_drain(1, 1, 3);
+    let mut case = start_first_with_drain(1, 0, 3);
     case.restart.condition = RestartCondition::None.into();
     case.courses = vec![TaskBehaviour::Runs(3, None)];
     assert_eq!(case.run(), UpdateState::Completed);
