@@ -7,12 +7,14 @@
 
 mod grace_period;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_common::chain;
 use skep_model::*;
+use skep_orchestrator::state::ClusterState;
 use tokio::time::Instant;
 
 use super::dispatcher::{Dispatcher, ReportedState, heartbeat_period};
@@ -40,10 +42,22 @@ fn next_state(state: NodeState, reported: Option<ReportedState>, is_overdue: boo
     }
 }
 
+/// The nodes that have joined but not opened a session yet, each with the time at which this manager first
+/// saw it. `before` is the previous result.
+fn joining_nodes(state: &ClusterState, before: &BTreeMap<NodeId, Instant>) -> BTreeMap<NodeId, Instant> {
+    let seen_at = |id: &NodeId| before.get(id).copied().unwrap_or_else(Instant::now);
+    let nodes = state.nodes.values();
+    nodes
+        .filter(|node| !node.had_session && node.state() != NodeState::Down)
+        .map(|node| (node.id.clone(), seen_at(&node.id)))
+        .collect()
+}
+
 /// Marks nodes as down or ready, according to their heartbeats. Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let mut stalls = StallTracker::new(Instant::now());
     let mut late_nodes = LateNodes::default();
+    let mut joining = BTreeMap::new();
     for tick in 0_usize.. {
         tokio::time::sleep(TICK_INTERVAL).await;
         // The nodes' silence is measured only up to this moment. If this manager is paused during the check
@@ -57,11 +71,13 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
             continue;
         }
         let period = heartbeat_period(&state);
+        joining = joining_nodes(&state, &joining);
         let statuses = state.nodes.values().map(|node| {
             let liveness = dispatcher.liveness(&node.id);
-            // A new leader restarts every node's timeout.
+            // A node's first timeout starts when it joins. A new leader restarts every node's timeout.
             let last_heartbeat = liveness
                 .last_heartbeat
+                .max(joining.get(&node.id).copied())
                 .map_or(since, |last_heartbeat| last_heartbeat.max(since));
             (node, liveness.reported, stalls.active_time_since(last_heartbeat))
         });

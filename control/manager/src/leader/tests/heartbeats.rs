@@ -38,6 +38,24 @@ async fn only_the_silent_node_goes_down_and_loses_its_session() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_timeout_of_a_new_node_starts_when_it_joins() {
+    let leader = watching(&[]);
+    advance_seconds(60).await;
+    let node = Node {
+        id: "new".into(),
+        index: 1,
+        ..Default::default()
+    };
+    leader.log.edit(|state| {
+        state.nodes.insert(node.id.clone(), Arc::new(node));
+    });
+    advance_seconds(14).await;
+    assert!(!is_down(&leader, "new"));
+    advance_seconds(2).await;
+    assert!(is_down(&leader, "new"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn other_messages_do_not_count_as_heartbeats() {
     let leader = watching(&["a"]);
     let a = leader.open("a");
