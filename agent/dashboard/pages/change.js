@@ -62,9 +62,9 @@ export function Change({ service }) {
           <button type="button" onClick=${() => setImage(null)}>Cancel</button>
         </form>`
     }
-    <button disabled=${isBusy} onClick=${() => act(replace)} title="One after the other, as an update does">Replace tasks</button>
+    <button disabled=${isBusy} onClick=${() => act(replace)} title="Replaces all tasks with a rolling update">Replace tasks</button>
     <button disabled=${isBusy || !service.update}
-      onClick=${() => act(() => {}, "&rollback=previous")} title="Back to what it was before its last change">Roll back</button>
+      onClick=${() => act(() => {}, "&rollback=previous")} title="Restores the previous version of the service">Roll back</button>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
   </div>`;
 }

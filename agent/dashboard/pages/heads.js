@@ -25,7 +25,7 @@ export function Heads({ plan, model }) {
 const columnStyle = (x, width) => ({ left: `${x}px`, width: `${width}px` });
 
 const NoNode = ({ x, width, waiting }) => html`<div class="head waits" style=${columnStyle(x, width)}>
-  <strong>no node yet</strong><small>${width >= MIN_HORIZONTAL_WIDTH && plural(waiting, "task waits", "tasks wait")}</small></div>`;
+  <strong>no node yet</strong><small>${width >= MIN_HORIZONTAL_WIDTH && plural(waiting, "pending task")}</small></div>`;
 
 /** `cpu`, `memory` and `disk` are the usage in percent, if known. */
 const Head = memo(({ node, x, width, cpu, memory, disk }) => {

@@ -26,6 +26,6 @@ export function Hint({ cell, model, plan, width }) {
     ${load && html`<p class="figures">CPU ${short(load.cpu)} · ${bytes(load.memory)}${load.limit ? ` of ${bytes(load.limit)}` : ""}</p>`}
     ${isOld(task, service) && html`<p>Still has ${imageName(task.image)}</p>`}
     ${text && html`<p class=${cell.appearance === "failed" ? "bad" : ""}>${text}</p>`}
-    ${failure && failure !== task && html`<p class="bad">The one before failed: ${failure.message || failure.state}</p>`}
+    ${failure && failure !== task && html`<p class="bad">The previous task failed: ${failure.message || failure.state}</p>`}
   </div>`;
 }

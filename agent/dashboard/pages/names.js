@@ -24,7 +24,7 @@ function Name({ service }) {
   const share = isMoving && update.total > 0 ? update.done / update.total : 0;
   return html`<a class="name" href=${serviceLink(service.name)} title=${service.name}>
     <span class="word"><span class="stack">${stack}</span>${name}</span>
-    ${isPaused && html`<em class="bad">update stopped</em>`}
+    ${isPaused && html`<em class="bad">update paused</em>`}
     ${isMoving && html`<em>${update.state === "updating" ? "updating" : "rolling back"}</em>`}
     <${Count} service=${service} />
     ${isMoving && html`<i class="progress" style=${{ "--share": `${share * 100}%` }}></i>`}
@@ -32,7 +32,7 @@ function Name({ service }) {
 }
 
 function Count({ service }) {
-  if (service.mode === "cron") return html`<span class="count">${service.running > 0 ? "runs now" : "cron"}</span>`;
+  if (service.mode === "cron") return html`<span class="count">${service.running > 0 ? "running" : "cron"}</span>`;
   if (service.mode.endsWith("job")) return html`<span class="count">job</span>`;
   const isShort = service.running < service.desired;
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";

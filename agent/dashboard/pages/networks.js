@@ -22,8 +22,8 @@ export function Networks() {
 
 const marks = (network) => [
   ...(network.is_encrypted ? ["encrypted"] : []),
-  ...(network.is_internal ? ["no way out"] : []),
-  ...(network.is_attachable ? ["open to containers"] : []),
+  ...(network.is_internal ? ["internal"] : []),
+  ...(network.is_attachable ? ["attachable"] : []),
 ];
 
 export function Ingress() {

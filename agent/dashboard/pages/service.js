@@ -34,12 +34,12 @@ function Running({ service }) {
   useLive("load");
   const samples = live.history.get(service.id);
   const now = samples?.at(-1);
-  const kinds = { cron: "runs by its schedule", global: "one on each node", "replicated job": "a job", "global job": "a job on each node" };
+  const kinds = { cron: "runs on a schedule", global: "one on each node", "replicated job": "a job", "global job": "a job on each node" };
   const isShort = service.running < service.desired && !/job|cron/.test(service.mode);
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
   return html`<div class="running">
     <p class="big ${appearance}"><b>${service.running}</b>
-      ${service.mode === "cron" ? " running now" : ` of ${service.desired} run`}
+      ${service.mode === "cron" ? " running now" : ` of ${service.desired} running`}
       ${kinds[service.mode] && html`<small>${kinds[service.mode]}</small>`}</p>
     ${
       now &&
@@ -53,10 +53,10 @@ function Running({ service }) {
 }
 
 const UPDATES = {
-  updating: "The update is under way",
-  paused: "The update stopped",
-  rollback_started: "The service goes back to what it was",
-  rollback_paused: "The way back stopped",
+  updating: "The update is in progress",
+  paused: "The update is paused",
+  rollback_started: "The rollback is in progress",
+  rollback_paused: "The rollback is paused",
 };
 
 function Update({ service }) {
@@ -78,7 +78,7 @@ function Explanation({ service }) {
   const load = async () => (isShort ? request(`/skep/explain/${encodeURIComponent(service.name)}`) : []);
   const { value, error } = useRequest(load, [isShort, service.running, service.desired, service.updated_at]);
   const explanations = (value || []).slice(1).filter((one) => one.text);
-  if (error) return html`<p class="bad">${`Why tasks are missing could not be asked: ${error}`}</p>`;
+  if (error) return html`<p class="bad">${`Cannot explain the missing tasks: ${error}`}</p>`;
   if (explanations.length === 0) return null;
   return html`<ul class="findings" aria-label="Why tasks are missing">
     ${explanations.map(

@@ -23,7 +23,7 @@ export function Tasks({ cells: all, by, chosen }) {
       <th class="number">CPU</th><th class="number">Memory</th>${hasLimits && html`<th class="number">Limit</th>`}</tr></thead>
     <tbody>${cells.map((cell) => html`<${Task} key=${cell.key} cell=${cell} by=${by} hasLimits=${hasLimits} isChosen=${cell.name === chosen} />`)}</tbody>
   </table>
-  ${hidden.size > 0 && html`<button class="more" onClick=${() => showAll(true)}>Show ${hidden.size} more that run</button>`}`;
+  ${hidden.size > 0 && html`<button class="more" onClick=${() => showAll(true)}>Show ${hidden.size} more running tasks</button>`}`;
 }
 
 function Task({ cell, by, hasLimits, isChosen }) {
@@ -37,7 +37,7 @@ function Task({ cell, by, hasLimits, isChosen }) {
       ? node && html`<a href=${nodeLink(node.name)}>${node.name}</a>`
       : html`<a href=${serviceLink(service.name)}>${service.name}</a>`;
   const error =
-    cell.appearance === "failed" ? task.message || task.state : failure && `The one before failed: ${failure.message || failure.state}`;
+    cell.appearance === "failed" ? task.message || task.state : failure && `The previous task failed: ${failure.message || failure.state}`;
   return html`<tr class="${cell.appearance} ${isChosen ? "chosen" : ""}">
     <th scope="row"><a href=${address} aria-current=${isChosen ? "true" : null}><i class="still c${service.colour} ${cell.appearance}"></i>${cell.name}</a></th>
     <td>${link || "none yet"}</td>

@@ -196,7 +196,7 @@ fn explain_waiting(task: &Task, title: &str, now: Timestamp) -> Explanation {
     match remaining_secs {
         Some(remaining_secs @ 1..) => explanation(
             format!(
-                "{title} starts in {remaining_secs} s: the one before it failed, and the restart delay is not over"
+                "{title} starts in {remaining_secs} s: the previous task failed, and the restart delay is not over"
             ),
             format!("docker service ps --no-trunc {} shows why", task.service.name),
         ),

@@ -5,6 +5,7 @@ import { createHash } from "node:crypto";
 import { readFileSync, readdirSync, statSync } from "node:fs";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
+import { details } from "./details.mjs";
 import { dies, large, load, swarm, task } from "./swarm.mjs";
 
 const require = createRequire(import.meta.url);
@@ -15,8 +16,8 @@ const MOST = 300_000;
 
 /** The address of each page, and a text that only it has. */
 const PAGES = {
-  swarm: ["/", "39 of 40 tasks run"],
-  service: ["/view/services/shop_web", "The update is under way"],
+  swarm: ["/", "39 of 40 tasks running"],
+  service: ["/view/services/shop_web", "The update is in progress"],
   nodes: ["/view/nodes", "Fullest disk"],
   node: ["/view/nodes/par-1", "Docker Engine"],
   networks: ["/view/networks", "encrypted"],
@@ -87,13 +88,13 @@ async function late({ page, open }) {
     setInterval(() => frames.splice(0).forEach((draw) => draw(performance.now())), 500);
   });
   await open();
-  await page.getByText("39 of 40 tasks run").waitFor();
+  await page.getByText("39 of 40 tasks running").waitFor();
 }
 
 /** The page lost its manager, and goes on when it is back. */
 async function reconnects({ manager, page, open, wrong }) {
   await open();
-  await page.getByText("39 of 40 tasks run").waitFor();
+  await page.getByText("39 of 40 tasks running").waitFor();
   const resume = manager.disconnect();
   await page.getByText("The connection is lost").waitFor();
   resume();
@@ -121,21 +122,21 @@ async function texts({ manager, page, open }) {
 
 async function update({ manager, page, open }) {
   await open();
-  await page.getByRole("link", { name: "shop_web.8 starts" }).waitFor();
+  await page.getByRole("link", { name: "shop_web.8 is starting" }).waitFor();
   const { s0 } = manager.state.services;
   manager.change({
     tasks: { "t0.8": { ...manager.state.tasks["t0.8"], state: "running" } },
     services: { s0: { ...s0, running: 13, update: { ...s0.update, done: 8 } } },
   });
-  await page.getByText("All 40 tasks run").waitFor();
-  await page.getByRole("link", { name: "shop_web.8 runs" }).waitFor();
+  await page.getByText("All 40 tasks running").waitFor();
+  await page.getByRole("link", { name: "shop_web.8 is running" }).waitFor();
   await page.locator(".row").getByText("shop_web").click();
   await page.getByText("8 of 13 tasks are new").waitFor();
   manager.change({ services: { s0: { ...s0, running: 12, update: { ...s0.update, state: "paused", message: "shop_web.7 failed" } } } });
-  await page.getByText("The update stopped").waitFor();
+  await page.getByText("The update is paused").waitFor();
   await page.getByText("no node has 4 GiB of free memory").waitFor();
   manager.change({ services: { s0: { ...s0, running: 13, update: { ...s0.update, state: "completed" } } } });
-  await page.getByText("The update stopped").waitFor({ state: "detached" });
+  await page.getByText("The update is paused").waitFor({ state: "detached" });
 }
 
 async function nodeDies({ manager, page, open, folder }) {
@@ -148,7 +149,7 @@ async function nodeDies({ manager, page, open, folder }) {
   await page.locator(".head.down").getByText("fra-2").waitFor();
   await page.getByRole("link", { name: "shop_api.6 is on a node that does not respond" }).waitFor();
   manager.change(moved);
-  await page.getByRole("link", { name: "shop_api.6 runs" }).waitFor();
+  await page.getByRole("link", { name: "shop_api.6 is running" }).waitFor();
   const after = await cell.boundingBox();
   assert.notEqual(before.x, after.x, "its cell did not move");
   await page.screenshot({ path: `${folder}/node-dies.png` });
@@ -159,7 +160,7 @@ async function nodeDies({ manager, page, open, folder }) {
 async function many({ manager, page, open, folder }) {
   manager.show(large());
   await open();
-  await page.getByText("All 1,000 tasks run").waitFor();
+  await page.getByText("All 1,000 tasks running").waitFor();
   await page.locator(".cell").nth(999).waitFor();
   assert.equal(await page.locator(".cell").count(), 1000);
   const [down, moved] = dies(manager.state, "n7");
@@ -210,19 +211,19 @@ async function few({ manager, page, open, folder }) {
   await page.screenshot({ path: `${folder}/nothing.png` });
   const web = Object.values(swarm(["node1"], [["web", 1]]).services)[0];
   manager.change({ services: { s0: web }, tasks: { t0: task("s0", "web.1", "n0") } });
-  await page.getByText("The only task runs").waitFor();
+  await page.getByText("1 task running").waitFor();
   await page.screenshot({ path: `${folder}/few.png` });
 }
 
 async function changes({ manager, page, open }) {
   await open("/view/services/shop_api");
-  await page.getByText("of 8 run").waitFor();
+  await page.getByText("of 8 running").waitFor();
   assert.equal(await page.getByRole("button", { name: "Scale" }).count(), 0, "a session for reading can scale");
   manager.state.can_change = true;
   manager.show(manager.state);
   await page.getByRole("button", { name: "One task more" }).click();
   await page.getByRole("button", { name: "Scale" }).click();
-  await page.getByText("of 9 run").waitFor();
+  await page.getByText("of 9 running").waitFor();
   const [{ version, spec }] = manager.changes;
   assert.deepEqual([version, spec.Mode.Replicated.Replicas], ["7", 9]);
   // The stream can overtake the response to the change. That response closes all forms.
@@ -242,7 +243,7 @@ async function changes({ manager, page, open }) {
 
 async function keys({ page, open }) {
   await open();
-  await page.getByText("39 of 40 tasks run").waitFor();
+  await page.getByText("39 of 40 tasks running").waitFor();
   await page.keyboard.press("/");
   await page.getByRole("combobox").fill("search");
   await page.getByRole("option", { name: "shop_search service" }).waitFor();
@@ -259,7 +260,7 @@ async function keys({ page, open }) {
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { name: "Log of blog.1" }).waitFor();
   await page.goBack();
-  await page.getByText("39 of 40 tasks run").waitFor();
+  await page.getByText("39 of 40 tasks running").waitFor();
 }
 
 async function log({ page, open }) {
@@ -323,6 +324,7 @@ async function files() {
 
 export const cases = [
   ...drawn,
+  ...details,
   ["a_picture_for_the_readme", readme, { viewport: { width: 1240, height: 900 }, deviceScaleFactor: 1.1, reducedMotion: "reduce" }],
   ["a_link_opens_a_session", login],
   ["late_frames_miss_no_news", late],

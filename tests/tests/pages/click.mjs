@@ -18,7 +18,7 @@ try {
   await page.locator(".row").getByText(service, { exact: true }).click();
   await page.getByLabel("Number of tasks").fill(wanted);
   await page.getByRole("button", { name: "Scale", exact: true }).click();
-  await page.getByText(`${wanted} of ${wanted} run`).waitFor();
+  await page.getByText(`${wanted} of ${wanted} running`).waitFor();
   await page
     .locator("tbody tr.runs")
     .nth(Number(wanted) - 1)

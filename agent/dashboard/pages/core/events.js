@@ -10,15 +10,15 @@ const FORMATTERS = {
     ({
       updating: "is being updated",
       completed: "was updated",
-      paused: "stopped in its update",
-      rollback_started: "goes back to what it was",
-      rollback_paused: "stopped on its way back",
-      rollback_completed: "is what it was before",
+      paused: "paused its update",
+      rollback_started: "is being rolled back",
+      rollback_paused: "paused its rollback",
+      rollback_completed: "was rolled back",
     })[now],
-  availability: (now) => ({ drain: "was drained", pause: "gets no new tasks", active: "takes tasks again" })[now],
+  availability: (now) => ({ drain: "was drained", pause: "was paused", active: "is active" })[now],
   role: (now) => `is a ${now}`,
   state: (now) => `is ${now}`,
-  run: (now) => ({ running: "runs by its schedule", complete: "has ended its run", failed: "failed in its run" })[now],
+  run: (now) => ({ running: "started a run", complete: "completed a run", failed: "failed a run" })[now],
 };
 const BAD_STATES = /^(down|paused|rollback_.*|failed)$/;
 

@@ -160,9 +160,9 @@ export function headline(state, model) {
   if (state.swarm.health === "down") return "The swarm cannot be changed now";
   if (model.services.length === 0) return "Nothing runs yet";
   const count = (number) => number.toLocaleString("en");
-  if (missing > 0) return `${count(wanted - missing)} of ${count(wanted)} tasks run`;
-  if (wanted === 0) return "No task is wanted now";
-  return wanted === 1 ? "The only task runs" : `All ${count(wanted)} tasks run`;
+  if (missing > 0) return `${count(wanted - missing)} of ${count(wanted)} tasks running`;
+  if (wanted === 0) return "All services are idle";
+  return wanted === 1 ? "1 task running" : `All ${count(wanted)} tasks running`;
 }
 
 /** Returns the swarm's findings and packet drops, with errors first. */

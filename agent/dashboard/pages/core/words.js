@@ -50,14 +50,14 @@ export function nameParts(service) {
 }
 
 const STATES = {
-  new: "waits for a node",
-  pending: "waits for a node",
+  new: "is new",
+  pending: "is pending",
   assigned: "is assigned",
   accepted: "is accepted",
-  preparing: "gets its image",
+  preparing: "is preparing",
   ready: "is ready to start",
-  starting: "starts",
-  running: "runs",
+  starting: "is starting",
+  running: "is running",
   complete: "is complete",
   shutdown: "was stopped",
   failed: "failed",
@@ -66,5 +66,5 @@ const STATES = {
   orphaned: "was lost with its node",
 };
 
-/** After the name of a task: "web.1 runs". */
+/** After the name of a task: "web.1 is running". */
 export const stateText = (state) => STATES[state] || state;
