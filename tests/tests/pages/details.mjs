@@ -16,6 +16,19 @@ async function restarting({ manager, page, open }) {
   await page.getByText("The previous task failed: task: non-zero exit (1)").waitFor();
 }
 
+async function cancelled({ manager, page, open }) {
+  const state = swarm(["node1", "node2"], [["web", 1], ["skep-gateway", "global"]]);
+  state.tasks.joined = { ...state.tasks["t1.2"], state: "pending", desired_state: "shutdown" };
+  state.tasks.unplaced = ended(9, { state: "new", node: "" });
+  state.tasks.stopping = ended(5, { state: "running" });
+  manager.show(state);
+  await open();
+  await page.getByRole("link", { name: "skep-gateway.node2 is running" }).waitFor();
+  const stopping = await page.locator(".cell[data-look=leaves]").evaluateAll((cells) => cells.map((cell) => cell.dataset.key));
+  assert.deepEqual(stopping, ["stopping"]);
+}
+
 export const details = [
   ["a_restarting_task_is_described", restarting],
+  ["a_cancelled_task_is_not_shown", cancelled],
 ];

@@ -9,6 +9,7 @@ const FAILURE_RETENTION_MS = 10 * 60 * 1000;
 
 const ENDED = new Set(["complete", "shutdown", "failed", "rejected", "remove", "orphaned"]);
 const FAILED = new Set(["failed", "rejected", "orphaned"]);
+const UNASSIGNED = new Set(["new", "pending"]);
 const UNWANTED = new Set(["shutdown", "remove"]);
 
 /**
@@ -132,13 +133,14 @@ function nameOf(task, state) {
   return isGlobal ? task.name.slice(0, -task.node.length) + state.nodes[task.node]?.name : task.name;
 }
 
-/** Returns `null` for a task that has ended and is not shown. */
+/** Returns `null` for a task that has ended or was cancelled, and is not shown. */
 function appearanceOf(task, state) {
   const isDown = task.node && state.nodes[task.node] && state.nodes[task.node].state !== "ready";
   if (FAILED.has(task.state)) return "failed";
   if (task.state === "complete") return "done";
   if (ENDED.has(task.state)) return null;
-  if (UNWANTED.has(task.desired_state)) return isDown ? null : "leaves";
+  // No node reports on a task that was cancelled before it was assigned, so its state never changes.
+  if (UNWANTED.has(task.desired_state)) return isDown || UNASSIGNED.has(task.state) ? null : "leaves";
   if (isDown) return "lost";
   return task.state === "running" ? "runs" : "starts";
 }
