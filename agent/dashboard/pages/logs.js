@@ -71,22 +71,38 @@ async function follow(id, box, lineFilter, signal, onAppend) {
   const read = reader(!response.headers.get("Content-Type")?.includes("raw-stream"));
   const stream = response.body.getReader();
   let rows = [];
+  let newest = "";
+  const drawInOrder = (line) => {
+    if (line.time > newest) newest = line.time;
+    const row = draw(line);
+    // A manager's notice has no time, so it follows the lines that arrived before it.
+    row.dataset.time = line.time || newest;
+    return row;
+  };
   for (;;) {
     const { value, done } = await stream.read();
     if (done) return;
-    const lines = read(value).map(draw);
+    const lines = read(value).map(drawInOrder);
     if (lines.length > 0 && rows.length === 0) {
       requestAnimationFrame(() => signal.aborted || add(box, rows.splice(0), lineFilter.current, onAppend));
     }
     // Animation frames do not fire while the page is in the background.
-    rows = [...rows, ...lines].slice(-MAX_LINES);
+    rows = [...rows, ...lines].sort(byTime).slice(-MAX_LINES);
   }
 }
 
-/** Appends all lines of an animation frame at once. */
+/** Docker's times are in UTC and have a fixed width, so they sort as text. */
+const byTime = ({ dataset: a }, { dataset: b }) => (a.time < b.time ? -1 : Number(a.time > b.time));
+
+/** Merges the sorted lines of an animation frame into the log. Each task's lines arrive separately. */
 function add(box, rows, lineFilter, onAppend) {
-  for (const row of rows) row.hidden = !matches(row, lineFilter);
-  box.append(...rows);
+  let previous = box.lastElementChild;
+  for (const row of rows.reverse()) {
+    row.hidden = !matches(row, lineFilter);
+    while (previous && byTime(previous, row) > 0) previous = previous.previousElementSibling;
+    if (previous) previous.after(row);
+    else box.prepend(row);
+  }
   while (box.childElementCount > MAX_LINES) box.firstElementChild.remove();
   onAppend();
 }

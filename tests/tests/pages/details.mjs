@@ -1,6 +1,7 @@
 //! Cases for what the dashboard shows about stacks, volumes, failed tasks, logs and events.
 
 import assert from "node:assert/strict";
+import { writeLine } from "./server.mjs";
 import { AT, swarm, task } from "./swarm.mjs";
 
 /** A task of `web.1` that ended some seconds ago. */
@@ -28,7 +29,26 @@ async function cancelled({ manager, page, open }) {
   assert.deepEqual(stopping, ["stopping"]);
 }
 
+/** A slow node's lines arrive after newer lines of other tasks were drawn. */
+async function sortedLog({ manager, page, open }) {
+  await open("/view/services/shop_web");
+  await page.getByText("node fra-2 is not available").waitFor();
+  const lines = page.locator(".lines .text");
+  const before = await lines.allTextContents();
+  for (const [milliseconds, text] of [
+    [1000, "newest"],
+    [-59000, "between, first"],
+    [-59000, "between, second"],
+    [-90000, "oldest"],
+  ]) {
+    writeLine(manager.log, "t0.2", AT + milliseconds, text);
+  }
+  await page.locator(".lines").getByText("oldest").waitFor({ state: "attached" });
+  assert.deepEqual(await lines.allTextContents(), ["oldest", before[0], "between, first", "between, second", ...before.slice(1), "newest"]);
+}
+
 export const details = [
   ["a_restarting_task_is_described", restarting],
   ["a_cancelled_task_is_not_shown", cancelled],
+  ["log_lines_are_sorted_by_time", sortedLog],
 ];

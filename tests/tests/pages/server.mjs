@@ -127,18 +127,22 @@ export class Manager {
     const tasks = Object.entries(this.state.tasks).filter(([, task]) => task.service === id);
     LINES.forEach((text, at) => {
       const task = tasks[at % tasks.length]?.[0];
-      const time = new Date(AT - 60000 + at * 2500).toISOString().replace("Z", "000000Z ");
-      const line = Buffer.from(
-        `${text.startsWith("warning") ? "" : time}com.docker.swarm.node.id=n0,com.docker.swarm.service.id=${id},com.docker.swarm.task.id=${task} ${text}\n`,
-      );
-      const head = Buffer.alloc(8);
-      head[0] = text.startsWith("error") ? 2 : 1;
-      head.writeUInt32BE(line.length, 4);
-      // Cut in the middle, as networks do.
-      response.write(Buffer.concat([head, line.subarray(0, 20)]));
-      response.write(line.subarray(20));
+      writeLine(response, task, text.startsWith("warning") ? null : AT - 60000 + at * 2500, text);
     });
+    this.log = response;
   }
+}
+
+/** Writes one frame of a log. `at` is `null` for a manager's notice. */
+export function writeLine(response, task, at, text) {
+  const time = at === null ? "" : new Date(at).toISOString().replace("Z", "000000Z ");
+  const line = Buffer.from(`${time}com.docker.swarm.node.id=n0,com.docker.swarm.task.id=${task} ${text}\n`);
+  const head = Buffer.alloc(8);
+  head[0] = text.startsWith("error") ? 2 : 1;
+  head.writeUInt32BE(line.length, 4);
+  // Cut in the middle, as networks do.
+  response.write(Buffer.concat([head, line.subarray(0, 20)]));
+  response.write(line.subarray(20));
 }
 
 const edgesById = (edges) => Object.fromEntries(edges.map((edge) => [`${edge.from}>${edge.to}`, edge]));
