@@ -3,7 +3,7 @@
 import { html, useEffect, useRef, useState } from "./vendor/preact-htm.js";
 import { live, open } from "./stream.js";
 import { serviceLink } from "./parts.js";
-import { reader } from "./core/log.js";
+import { readerOf } from "./core/log.js";
 
 /** Older lines are dropped, so that a page may stay open for weeks. */
 const MAX_LINES = 3000;
@@ -68,7 +68,7 @@ export function Logs({ service, task }) {
 async function follow(id, box, lineFilter, signal, onAppend) {
   const query = `stdout=1&stderr=1&timestamps=1&details=1&follow=1&tail=${TAIL_LINES}`;
   const response = await open(`/services/${id}/logs?${query}`, undefined, signal);
-  const read = reader(!response.headers.get("Content-Type")?.includes("raw-stream"));
+  const read = readerOf(response);
   const stream = response.body.getReader();
   let rows = [];
   let newest = "";

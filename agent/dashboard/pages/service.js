@@ -1,4 +1,4 @@
-//! The page of a service: its task counts, update progress, tasks, traffic peers and log.
+//! The page of a service: its task counts, update progress, tasks, failures, traffic peers and log.
 
 import { html } from "./vendor/preact-htm.js";
 import { request, live } from "./stream.js";
@@ -6,6 +6,7 @@ import { Age, Dot, Remedy, ServiceName, Spark, useRequest, useLive } from "./par
 import { isOld } from "./core/model.js";
 import { bytes, imageName, nameParts, otherTag, rate, short } from "./core/words.js";
 import { Change } from "./change.js";
+import { Failures } from "./failures.js";
 import { Logs } from "./logs.js";
 import { Tasks } from "./tasks.js";
 
@@ -24,6 +25,7 @@ export function Service({ name, query }) {
     <div class="sides">
       <div class="main">
         <${Tasks} cells=${service.cells} by="node" chosen=${task} />
+        <${Failures} service=${service} />
         <${Logs} service=${service} task=${task} />
       </div>
       <aside><${Facts} service=${service} /></aside>

@@ -47,8 +47,31 @@ async function sortedLog({ manager, page, open }) {
   assert.deepEqual(await lines.allTextContents(), ["oldest", before[0], "between, first", "between, second", ...before.slice(1), "newest"]);
 }
 
+async function failures({ manager, page, open, folder }) {
+  const state = swarm(["node1"], [["web", 4], ["other", 1]]);
+  Object.assign(state.tasks, {
+    rejected: ended(20, { state: "rejected", message: "No such image: none", name: "web.2" }),
+    crashed: ended(10, { state: "failed", message: "task: non-zero exit (3)" }),
+    stopped: ended(5, { state: "shutdown", name: "web.3" }),
+    foreign: ended(5, { state: "failed", service: "s1", name: "other.1" }),
+  });
+  manager.show(state);
+  await open("/view/services/web");
+  const items = page.getByRole("region", { name: "Failed tasks" }).getByRole("listitem");
+  await items.nth(0).getByText("task: non-zero exit (3)").waitFor();
+  const lastTen = Array.from({ length: 10 }, (_, at) => `<b>crashed</b> ${at + 21}`);
+  assert.equal(await items.nth(0).locator("pre").textContent(), lastTen.join("\n"));
+  await items.nth(1).getByText("No such image: none").waitFor();
+  await items.nth(1).getByText("Its log is empty").waitFor();
+  assert.equal(await items.count(), 2);
+  await page.screenshot({ path: `${folder}/failures.png` });
+  manager.change({ tasks: { again: ended(0, { state: "failed", name: "web.4" }) } });
+  await items.nth(0).getByText("<b>again</b> 30").waitFor();
+}
+
 export const details = [
   ["a_restarting_task_is_described", restarting],
   ["a_cancelled_task_is_not_shown", cancelled],
   ["log_lines_are_sorted_by_time", sortedLog],
+  ["failed_tasks_show_their_last_lines", failures],
 ];

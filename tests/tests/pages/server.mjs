@@ -78,6 +78,7 @@ export class Manager {
     if (path === "/skep/cron") return json(response, CRON);
     if (path.startsWith("/skep/cron/")) return json(response, RUNS);
     if (path.startsWith("/skep/explain/")) return json(response, WHY);
+    if (kind === "tasks" && rest === "logs") return this.taskLog(id, Number(url.searchParams.get("tail")), response);
     if (kind === "services" && rest === "logs") return this.logs(id, response);
     if (kind === "services" && rest === "update") return this.update(request, url, await bodyOf(request), id, response);
     if (kind === "services") return json(response, { Version: { Index: 7 }, Spec: this.spec(id) });
@@ -120,6 +121,14 @@ export class Manager {
     if (spec.TaskTemplate.ContainerSpec.Image === "nowhere") return json(response, { message: "no such image: nowhere" }, 400);
     this.change({ services: { [id]: { ...this.state.services[id], desired: spec.Mode.Replicated.Replicas } } });
     return json(response, { Warnings: null });
+  }
+
+  /** A rejected task has no container, and so no log. */
+  taskLog(id, tail, response) {
+    response.writeHead(200, { "Content-Type": "application/vnd.docker.multiplexed-stream" });
+    const lines = this.state.tasks[id].state === "rejected" ? [] : Array.from({ length: 30 }, (_, at) => `<b>${id}</b> ${at + 1}`);
+    for (const text of lines.slice(-tail)) writeLine(response, id, AT, text);
+    response.end();
   }
 
   logs(id, response) {

@@ -6,8 +6,9 @@ const HEADER_SIZE = 8;
 // eslint-disable-next-line no-control-regex
 const ESCAPES = /\u001b\[[0-9;?]*[A-Za-z]|\u001b[()][A-B0-2]|\r/g;
 
-/** Returns a function that takes chunks and returns complete lines. Tasks with a TTY are not framed. */
-export function reader(isFramed) {
+/** Returns a function that takes the response's chunks and returns complete lines. Tasks with a TTY are not framed. */
+export function readerOf(response) {
+  const isFramed = !response.headers.get("Content-Type")?.includes("raw-stream");
   let rest = new Uint8Array(0);
   const decoder = new TextDecoder();
   return (chunk) => {
