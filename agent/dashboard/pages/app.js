@@ -6,6 +6,7 @@ import { headline } from "./core/model.js";
 import { Command, useLive } from "./parts.js";
 import { Swarm } from "./swarm.js";
 import { Service } from "./service.js";
+import { Services } from "./services.js";
 import { Node } from "./node.js";
 import { Nodes } from "./nodes.js";
 import { Ingress, Networks } from "./networks.js";
@@ -16,6 +17,7 @@ import { Search } from "./search.js";
 
 const TABS = [
   ["/", "Swarm", Swarm],
+  ["/view/services", "Services", Services],
   ["/view/nodes", "Nodes", Nodes],
   ["/view/networks", "Networks", Networks],
   ["/view/connections", "Connections", Connections],

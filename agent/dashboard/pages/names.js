@@ -31,7 +31,7 @@ function Name({ service }) {
   </a>`;
 }
 
-function Count({ service }) {
+export function Count({ service }) {
   if (service.mode === "cron") return html`<span class="count">${service.running > 0 ? "running" : "cron"}</span>`;
   if (service.mode.endsWith("job")) return html`<span class="count">job</span>`;
   const isShort = service.running < service.desired;

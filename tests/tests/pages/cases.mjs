@@ -18,6 +18,7 @@ const MOST = 300_000;
 const PAGES = {
   swarm: ["/", "39 of 40 tasks running"],
   service: ["/view/services/shop_web", "The update is in progress"],
+  services: ["/view/services", "Without a stack"],
   nodes: ["/view/nodes", "Fullest disk"],
   node: ["/view/nodes/par-1", "Docker Engine"],
   networks: ["/view/networks", "encrypted"],

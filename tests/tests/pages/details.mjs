@@ -69,9 +69,23 @@ async function failures({ manager, page, open, folder }) {
   await items.nth(0).getByText("<b>again</b> 30").waitFor();
 }
 
+async function stacks({ manager, page, open }) {
+  manager.show(swarm(["node1"], [["shop_web", 2, { running: 1 }], ["alone", 1], ["shop", 1], ["blog_db", 1], ["shop_db", 1]]));
+  await open();
+  await page.getByRole("link", { name: "Services", exact: true }).click();
+  await page.getByRole("heading", { name: "Without a stack" }).waitFor();
+  const groups = await page
+    .locator("table")
+    .evaluateAll((tables) => tables.map((table) => [...table.querySelectorAll("h2, tbody th")].map((cell) => cell.textContent)));
+  assert.deepEqual(groups, [["blog", "blog_db"], ["shop", "shop_db", "shop_web"], ["Without a stack", "alone", "shop"]]);
+  await page.getByRole("row").filter({ hasText: "1/2" }).getByRole("link", { name: "shop_web" }).click();
+  await page.getByText("1 of 2 running").waitFor();
+}
+
 export const details = [
   ["a_restarting_task_is_described", restarting],
   ["a_cancelled_task_is_not_shown", cancelled],
   ["log_lines_are_sorted_by_time", sortedLog],
   ["failed_tasks_show_their_last_lines", failures],
+  ["services_are_grouped_by_stack", stacks],
 ];
