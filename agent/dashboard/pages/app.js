@@ -11,6 +11,7 @@ import { Node } from "./node.js";
 import { Nodes } from "./nodes.js";
 import { Ingress, Networks } from "./networks.js";
 import { Connections } from "./connections.js";
+import { Volumes } from "./volumes.js";
 import { Cron } from "./cron.js";
 import { Events } from "./events.js";
 import { Search } from "./search.js";
@@ -22,6 +23,7 @@ const TABS = [
   ["/view/networks", "Networks", Networks],
   ["/view/connections", "Connections", Connections],
   ["/view/ingress", "Ingress", Ingress],
+  ["/view/volumes", "Volumes", Volumes],
   ["/view/cron", "Cron", Cron],
   ["/view/events", "Events", Events],
 ];

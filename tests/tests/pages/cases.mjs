@@ -24,6 +24,7 @@ const PAGES = {
   networks: ["/view/networks", "encrypted"],
   connections: ["/view/connections", "skep.network.from of shop_db"],
   ingress: ["/view/ingress", "held by fra-1"],
+  volumes: ["/view/volumes", "shop_data"],
   cron: ["/view/cron", "2026-12-02 03:00 CET"],
   events: ["/view/events", "was scaled from 4 to 6 tasks"],
 };

@@ -82,10 +82,28 @@ async function stacks({ manager, page, open }) {
   await page.getByText("1 of 2 running").waitFor();
 }
 
+async function volumes({ manager, page, open }) {
+  await open("/view/volumes");
+  await page.getByText("shop_data").waitFor();
+  const rows = await page
+    .locator("tbody tr")
+    .evaluateAll((rows) => rows.map((row) => [...row.cells].map((cell) => cell.innerText.trim().replace(/\s+/g, " "))));
+  assert.deepEqual(rows, [
+    ["blog_content on ams-2", "blog", "none The last backup failed: access denied", "none no other node fits"],
+    ["mail_spool on ams-2, moving to par-1", "mail", "none", "no copy yet on fra-1, every 5 min the disk is full"],
+    ["shop_data on ams-1, 3 GiB", "shop_db", "3 h ago", "2 min ago on fra-1, every 5 min"],
+    [`${"0f".repeat(32)} on ams-1`, "", "none Not scheduled: no task uses it", "none"],
+  ]);
+  manager.volumes = { volumes: [], unreachable: ["ams-1", "ams-2"] };
+  await page.getByRole("button", { name: "Refresh" }).click();
+  await page.getByText("The list is incomplete: no response from ams-1, ams-2").waitFor();
+}
+
 export const details = [
   ["a_restarting_task_is_described", restarting],
   ["a_cancelled_task_is_not_shown", cancelled],
   ["log_lines_are_sorted_by_time", sortedLog],
   ["failed_tasks_show_their_last_lines", failures],
   ["services_are_grouped_by_stack", stacks],
+  ["volumes_show_their_copies", volumes],
 ];

@@ -4,7 +4,7 @@
 import { createServer } from "node:http";
 import { readFile } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
-import { AT, SHOP_TRAFFIC, load, shop } from "./swarm.mjs";
+import { AT, SHOP_TRAFFIC, load, shop, volumes } from "./swarm.mjs";
 
 const FILES = fileURLToPath(new URL("../../../agent/dashboard/pages/", import.meta.url));
 const KINDS = { html: "text/html; charset=utf-8", css: "text/css", js: "text/javascript", svg: "image/svg+xml" };
@@ -16,6 +16,7 @@ export const TOKEN = "a-token";
 export class Manager {
   constructor() {
     this.streams = new Set();
+    this.volumes = volumes();
     this.show(shop(), SHOP_TRAFFIC);
   }
 
@@ -75,6 +76,7 @@ export class Manager {
     if (path === "/skep/watch") return this.watch(response);
     if (path === "/events") return response.writeHead(200).write(`${EVENTS.map((event) => JSON.stringify(event)).join("\n")}\n`);
     if (path === "/skep/flows/history") return json(response, history(url.searchParams.get("since")));
+    if (path === "/skep/volumes") return json(response, this.volumes);
     if (path === "/skep/cron") return json(response, CRON);
     if (path.startsWith("/skep/cron/")) return json(response, RUNS);
     if (path.startsWith("/skep/explain/")) return json(response, WHY);

@@ -192,3 +192,31 @@ export function dies(state, id) {
     });
   return [down, moved];
 }
+
+/** The response to `GET /skep/volumes`. */
+export function volumes() {
+  const ago = (minutes) => (AT - minutes * MINUTE) / 1000;
+  const volume = (name, node, services, more) => ({
+    name,
+    node,
+    services,
+    bytes: null,
+    is_retained: false,
+    moving_to: null,
+    replication: null,
+    backup_at: null,
+    backup_error: null,
+    no_backup_reason: null,
+    ...more,
+  });
+  const standby = { node: "fra-1", at: ago(2), interval: 300, actual_interval: 0, problem: null };
+  return {
+    volumes: [
+      volume("0f".repeat(32), "ams-1", [], { no_backup_reason: "no task uses it" }),
+      volume("shop_data", "ams-1", ["shop_db"], { bytes: 3 * GIB, backup_at: ago(180), replication: standby }),
+      volume("blog_content", "ams-2", ["blog"], { backup_error: "access denied", replication: { problem: "no other node fits" } }),
+      volume("mail_spool", "ams-2", ["mail"], { moving_to: "par-1", replication: { ...standby, at: null, problem: "the disk is full" } }),
+    ],
+    unreachable: [],
+  };
+}

@@ -45,6 +45,8 @@ fn the_dashboard_follows_the_swarm(fixture: &Fixture) -> Result<()> {
         let (status, text) = reader.get(path)?;
         ensure!(status == 404 && !text.contains("SWMTKN"), "{path}: {text}");
     }
+    let (status, text) = reader.get("/api/skep/volumes")?;
+    ensure!(status == 200 && text.contains(r#""unreachable":"#), "{text}");
     let (status, text) = reader.get("/api/services/seen")?;
     ensure!(status == 200 && !text.contains("hunter2"), "{text}");
     let service: Value = serde_json::from_str(&text)?;

@@ -57,6 +57,8 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
             | ["skep", "flows", "history"]
             | ["skep", "ingress", "allow"],
         ) => Ok(Action::Forward(target(query))),
+        // Only the list is allowed. A single volume has its driver's options, which may include a password.
+        ("GET", ["skep", "volumes"]) => Ok(Action::Forward(target(""))),
         ("POST", ["services", service, "update"]) if can_change => parse_update(service, query)
             .map(Action::Update)
             .ok_or(AccessError::Unknown),
@@ -97,7 +99,7 @@ fn percent_encode(value: &Value) -> String {
 mod tests {
     use super::*;
 
-    const PRIVATE: [&str; 24] = [
+    const PRIVATE: [&str; 26] = [
         "/",
         "/swarm",
         "/swarm/unlockkey",
@@ -117,6 +119,8 @@ mod tests {
         "/skep/swarm/tokens",
         "/skep/status",
         "/skep/services",
+        "/skep/volumes/x",
+        "/volumes",
         "/v1.41/swarm",
         "/v1.41/services",
         "/services/../swarm",
@@ -164,6 +168,12 @@ mod tests {
         }
         let hidden = Action::Redact("/services/web".to_string());
         assert_eq!(authorize("GET", "/services/web", "", true), Ok(hidden));
+    }
+
+    #[test]
+    fn volumes_can_be_listed() {
+        let list = Action::Forward("/skep/volumes".to_string());
+        assert_eq!(authorize("GET", "/skep/volumes", "", false), Ok(list));
     }
 
     #[test]
