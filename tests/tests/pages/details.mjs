@@ -99,6 +99,12 @@ async function volumes({ manager, page, open }) {
   await page.getByText("The list is incomplete: no response from ams-1, ams-2").waitFor();
 }
 
+async function bookkeeping({ page, open }) {
+  await open("/view/events");
+  await page.getByText("secret db-password was created").waitFor();
+  assert.doesNotMatch(await page.locator(".events").textContent(), /skep-ui|ams-1/);
+}
+
 export const details = [
   ["a_restarting_task_is_described", restarting],
   ["a_cancelled_task_is_not_shown", cancelled],
@@ -106,4 +112,5 @@ export const details = [
   ["failed_tasks_show_their_last_lines", failures],
   ["services_are_grouped_by_stack", stacks],
   ["volumes_show_their_copies", volumes],
+  ["events_omit_bookkeeping", bookkeeping],
 ];

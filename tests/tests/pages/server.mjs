@@ -190,7 +190,9 @@ const event = (minutes, type, action, attributes) => ({
 });
 
 const EVENTS = [
-  event(320, "node", "update", { name: "ams-1" }),
+  event(320, "node", "update", { name: "ams-1", internal: "true" }),
+  event(315, "secret", "create", { name: "skep-ui", internal: "true" }),
+  event(312, "secret", "create", { name: "db-password" }),
   event(310, "network", "create", { name: "back" }),
   event(300, "service", "create", { name: "shop_search" }),
   event(95, "node", "update", { name: "fra-2", "state.old": "ready", "state.new": "down" }),

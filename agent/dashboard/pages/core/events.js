@@ -22,9 +22,8 @@ const FORMATTERS = {
 };
 const BAD_STATES = /^(down|paused|rollback_.*|failed)$/;
 
-/** Skips node updates that change no tracked attribute. */
-export const isRelevant = (event) =>
-  event.Type !== "node" || event.Action !== "update" || Object.keys(event.Actor.Attributes).some((name) => name.endsWith(".new"));
+/** Skips Skep's own bookkeeping, such as the secrets of a certificate order. */
+export const isRelevant = (event) => !event.Actor.Attributes.internal;
 
 /** `text` follows the object's name. `isBad` means that the event needs attention. */
 export function eventText(event) {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use skep_model::{
     Network, Node, SecretOrConfig, SecretOrConfigKind, Service, ServiceMode, StringEnum, Timestamp,
 };
+use skep_orchestrator::secret_config::is_internal;
 use skep_orchestrator::state::{ClusterState, RecordKey, Records};
 use skep_orchestrator::volume_data::records::pins;
 
@@ -161,8 +162,17 @@ fn secret_or_config(
     _: Option<&SecretOrConfig>,
     object: &SecretOrConfig,
 ) -> Option<(Timestamp, BTreeMap<String, String>)> {
-    let name = ("name".to_string(), object.spec.name.clone());
-    Some((object.meta.updated_at, BTreeMap::from([name])))
+    let mut attributes = BTreeMap::from([("name".to_string(), object.spec.name.clone())]);
+    mark_internal(&mut attributes, is_internal(&object.spec));
+    Some((object.meta.updated_at, attributes))
+}
+
+/// Marks an event as Skep's own bookkeeping, unless it reports a change of a tracked field. The dashboard
+/// omits marked events.
+fn mark_internal(attributes: &mut BTreeMap<String, String>, is_bookkeeping: bool) {
+    if is_bookkeeping && !attributes.keys().any(|key| key.ends_with(".new")) {
+        attributes.insert("internal".to_string(), "true".to_string());
+    }
 }
 
 fn insert_change(attributes: &mut BTreeMap<String, String>, key: &str, old: &str, new: &str) {
@@ -199,6 +209,7 @@ fn node(old: Option<&Node>, node: &Node) -> Option<(Timestamp, BTreeMap<String, 
             old.state().as_str(),
             node.state().as_str(),
         );
+        mark_internal(&mut attributes, old.spec == node.spec);
     }
     Some((node.meta.updated_at, attributes))
 }
@@ -220,6 +231,7 @@ fn service(old: Option<&Service>, service: &Service) -> Option<(Timestamp, BTree
             service.update_state().as_str(),
         );
         insert_change(&mut attributes, "run", last_run(old), last_run(service));
+        mark_internal(&mut attributes, old.spec == service.spec);
     }
     Some((service.meta.updated_at, attributes))
 }
@@ -289,6 +301,33 @@ mod tests {
         );
         assert_eq!(events_between(&two, &none), [r#"service remove {"name": "web"}"#]);
         assert!(events_between(&two, &two).is_empty());
+    }
+
+    #[test]
+    fn only_bookkeeping_is_marked_as_internal() {
+        let is_marked = |description: Option<(Timestamp, BTreeMap<String, String>)>| {
+            description.unwrap().1.contains_key("internal")
+        };
+        let old = Service::clone(&web(1, None));
+        let mut new = old.clone();
+        new.meta.version += 1;
+        assert!(is_marked(service(Some(&old), &new)));
+        new.spec.labels.insert("a".to_string(), "b".to_string());
+        assert!(!is_marked(service(Some(&old), &new)));
+        let paused = Service::clone(&web(1, Some(UpdateState::Paused)));
+        assert!(!is_marked(service(Some(&old), &paused)));
+
+        let old = Node::default();
+        let mut new = old.clone();
+        new.had_session = true;
+        assert!(is_marked(node(Some(&old), &new)));
+        new.spec.labels.insert("a".to_string(), "b".to_string());
+        assert!(!is_marked(node(Some(&old), &new)));
+
+        let mut secret = SecretOrConfig::default();
+        assert!(!is_marked(secret_or_config(None, &secret)));
+        secret.spec.name = "skep-ui".to_string();
+        assert!(is_marked(secret_or_config(None, &secret)));
     }
 
     #[test]
