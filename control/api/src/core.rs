@@ -2,6 +2,7 @@
 //! does not have yet, and `version.rs` decides which API versions are accepted.
 
 pub(crate) mod container_request;
+pub(crate) mod crash_loops;
 pub(crate) mod dashboard_load;
 pub(crate) mod dashboard_objects;
 pub(crate) mod dashboard_snapshot;

@@ -20,6 +20,7 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::{broadcast, mpsc};
 
 use crate::Api;
+use crate::core::crash_loops::CrashLoops;
 use crate::core::event::{Event, changes};
 use crate::core::filter::Filters;
 use crate::core::json_stream;
@@ -86,9 +87,12 @@ async fn watch_manager(api: &Api, manager: &Manager) -> Infallible {
     }
     let mut states = manager.state();
     let mut seen: Arc<ClusterState> = states.borrow_and_update().clone();
+    let mut crash_loops = CrashLoops::default();
     while states.changed().await.is_ok() {
         let state = states.borrow_and_update().clone();
-        for event in changes(&seen, &state, now()) {
+        let mut events = changes(&seen, &state, now());
+        events.extend(crash_loops.observe(&seen, &state, now()));
+        for event in events {
             api.events.publish(event);
         }
         seen = state;

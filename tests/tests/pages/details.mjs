@@ -105,6 +105,13 @@ async function bookkeeping({ page, open }) {
   assert.doesNotMatch(await page.locator(".events").textContent(), /skep-ui|ams-1/);
 }
 
+async function crashLoops({ page, open }) {
+  await open("/view/events");
+  const wrong = page.locator(".events .wrong");
+  await wrong.getByText("service mail is in a crash loop: task: non-zero exit (1)").waitFor();
+  await wrong.getByText("service blog moved a task to ams-2, away from its data on par-1").waitFor();
+}
+
 export const details = [
   ["a_restarting_task_is_described", restarting],
   ["a_cancelled_task_is_not_shown", cancelled],
@@ -113,4 +120,5 @@ export const details = [
   ["services_are_grouped_by_stack", stacks],
   ["volumes_show_their_copies", volumes],
   ["events_omit_bookkeeping", bookkeeping],
+  ["events_include_crash_loops", crashLoops],
 ];

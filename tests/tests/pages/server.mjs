@@ -198,6 +198,8 @@ const EVENTS = [
   event(95, "node", "update", { name: "fra-2", "state.old": "ready", "state.new": "down" }),
   event(93, "node", "update", { name: "fra-2", "state.old": "down", "state.new": "ready" }),
   event(40, "service", "update", { name: "shop_api", "replicas.old": "4", "replicas.new": "6" }),
+  event(30, "service", "leave-data", { name: "blog", "node.old": "par-1", "node.new": "ams-2" }),
+  event(20, "service", "crash-loop", { name: "mail", error: "task: non-zero exit (1)" }),
   event(1, "service", "update", {
     name: "shop_web",
     "image.old": "example/shop:2.8.0@sha256:00",

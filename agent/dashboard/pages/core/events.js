@@ -30,6 +30,10 @@ export function eventText(event) {
   if (event.Action === "create") return { text: event.Type === "node" ? "joined" : "was created", isBad: false };
   if (event.Action === "remove") return { text: "was removed", isBad: false };
   const attributes = event.Actor.Attributes;
+  if (event.Action === "crash-loop") return { text: `is in a crash loop: ${attributes.error || "its tasks keep ending"}`, isBad: true };
+  if (event.Action === "leave-data") {
+    return { text: `moved a task to ${attributes["node.new"]}, away from its data on ${attributes["node.old"]}`, isBad: true };
+  }
   const changes = Object.keys(FORMATTERS).flatMap((field) => {
     const now = attributes[`${field}.new`];
     if (!now) return [];
