@@ -11,7 +11,8 @@ use skep_failover::{LeaseStatus, Probe};
 use skep_host::error_format::chain;
 use skep_model::Timestamp;
 use skep_model::api::dns::ZoneServerStatus;
-use skep_model::{Address, FlowHistory, Nanos, NetworkAssignment, PolicyViolation};
+use skep_model::api::ingress::AddressUse;
+use skep_model::{Address, FloatingIpAssignment, FlowHistory, Nanos, NetworkAssignment, PolicyViolation};
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -25,7 +26,7 @@ use crate::encryption::io::{devices, tunnel};
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::io::address_reconciler::AddressReconciler;
 use crate::floating_ip::io::dsr_check::DsrStatus;
-use crate::floating_ip::io::provider;
+use crate::floating_ip::io::{address_probe, provider};
 use crate::flows::io::cleanup;
 use crate::flows::io::monitor::{Batch, FlowMonitor};
 use crate::flows::io::recorder::RecorderHandle;
@@ -39,6 +40,7 @@ use crate::{DesiredNetworkState, Driver, NetworkError};
 #[derive(Debug)]
 pub struct Network {
     pub(crate) driver: Driver,
+    pub(crate) data_path_address: IpAddr,
     pub(crate) desired: watch::Receiver<DesiredNetworkState>,
     pub(crate) local_networks: LocalNetworks,
     pub(crate) reports: NetworkReports,
@@ -198,6 +200,21 @@ impl Network {
     /// The interfaces to which this node adds floating IPs when it takes them over.
     pub fn local_floating_ips(&self) -> Arc<LocalFloatingIps> {
         self.reports.local_floating_ips.borrow().clone()
+    }
+
+    /// Probes whether a host uses an address that is about to become a floating IP. If `interface` is empty,
+    /// the interface is chosen as for a floating IP.
+    ///
+    /// # Errors
+    /// When the interfaces cannot be listed, or the probes cannot be sent.
+    pub async fn probe_address(&self, address: Address, interface: &str) -> Result<AddressUse, NetworkError> {
+        let floating_ip = FloatingIpAssignment {
+            address,
+            interface: interface.to_string(),
+            ..FloatingIpAssignment::default()
+        };
+        let snapshot = self.driver.links().snapshot().await?;
+        Ok(address_probe::check_new(&floating_ip, &snapshot, self.data_path_address).await?)
     }
 
     /// Hands this node's floating IPs to other nodes before a planned stop. Waits until `deadline` at most.

@@ -156,6 +156,7 @@ pub async fn start(
     Ok(Network {
         local_networks: LocalNetworks::new(config.engine, driver.clone(), desired.clone()),
         driver,
+        data_path_address: config.data_path_address,
         desired,
         reports,
         reconciler,

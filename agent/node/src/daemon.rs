@@ -18,6 +18,7 @@ use crate::member::{Member, StartParams};
 use crate::state::{AgentContext, MemberChannels};
 
 mod address_change;
+mod address_probe;
 mod api;
 mod applied_index_report;
 mod damaged_state;

@@ -14,7 +14,7 @@ use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::api::certificates::CertificateList;
 use skep_model::api::dns::ZoneServerStatus;
 use skep_model::api::gateway::RouterStats;
-use skep_model::api::ingress::FloatingIpStatusList;
+use skep_model::api::ingress::{AddressUse, FloatingIpStatusList};
 use skep_model::api::metrics::MetricsStatus;
 use skep_model::api::net::{Drops, FlowTables, Tunnel};
 use skep_model::api::progress::Progress;
@@ -25,7 +25,7 @@ use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{
-    Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, FlowHistory, Nanos,
+    Address, Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, FlowHistory, Nanos,
     NetworkAssignment, NetworkId, NodeId, NodeUsageStats, VolumeMarker,
 };
 use tokio::net::TcpStream;
@@ -198,6 +198,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     /// The floating IPs and their active nodes.
     fn floating_ips(&self) -> FloatingIpStatusList {
         FloatingIpStatusList::default()
+    }
+    /// Probes whether a host uses an address that is about to become a floating IP.
+    async fn probe_address(&self, _address: Address, _interface: &str) -> Result<AddressUse, ApiError> {
+        Ok(AddressUse::Unused)
     }
     /// The resource usage of this node and its tasks.
     async fn measure(&self) -> Option<NodeUsageStats> {

@@ -7,20 +7,26 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use skep_model::api::ingress::{
-    AddFloatingIpRequest, AllowLists, FloatingIpAdded, FloatingIpMoved, Ipv6Status, MoveFloatingIpRequest,
-    ServiceAllowList, ServiceIpv6, SetAllowList, SetIpv6,
+    AddFloatingIpRequest, AddressUse, AllowLists, FloatingIpAdded, FloatingIpMoved, Ipv6Status,
+    MoveFloatingIpRequest, ServiceAllowList, ServiceIpv6, SetAllowList, SetIpv6,
 };
 use skep_model::id::object_id;
-use skep_model::{Change, CreateFloatingIp, FloatingIpId, FloatingIpSpec, MoveFloatingIp, RemoveFloatingIp};
-use skep_orchestrator::floating_ip::format_ip;
+use skep_model::{
+    Address, Change, Command, CreateFloatingIp, FloatingIpId, FloatingIpSpec, MoveFloatingIp,
+    RemoveFloatingIp,
+};
+use skep_orchestrator::check::validate_change;
+use skep_orchestrator::floating_ip::{format_ip, node_with_hook};
 use skep_orchestrator::network::{allow_list, ingress_ipv6};
-use skep_orchestrator::state::{node_name, uses_ingress};
+use skep_orchestrator::state::{ClusterState, node_name, uses_ingress};
 
 use crate::Api;
 use crate::core::dto::floating_ip::addresses;
 use crate::core::name_lookup;
+use crate::daemon::ApiError;
 use crate::response::{
-    ApiResult, bad_request, empty, json as json_response, lookup, ok, read_skep_json, require_manager,
+    ApiResult, api_error, bad_request, empty, json as json_response, lookup, ok, read_skep_json,
+    require_manager,
 };
 use crate::swarm::set_label;
 
@@ -35,6 +41,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
         address,
         interface,
         constraints,
+        force,
     } = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
     let id = FloatingIpId::from(object_id(rand::random()));
@@ -46,9 +53,52 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
             constraints,
         },
     };
+    let state = manager.state().borrow().clone();
+    let mut warnings = Vec::new();
+    // A cloud's network answers for every address, so a probe shows nothing there.
+    if !force
+        && node_with_hook(&state, &create.spec).is_none()
+        && let Some(address) = validated_address(&state, &create)
+    {
+        warnings.extend(refuse_if_used(api, address, &create.spec.interface).await?);
+    }
     let applied = manager.propose(Change::CreateFloatingIp(create)).await?;
     let address = applied.address.map(|address| address.to_string());
-    json_response(StatusCode::CREATED, &FloatingIpAdded { id, address })
+    json_response(
+        StatusCode::CREATED,
+        &FloatingIpAdded {
+            id,
+            address,
+            warnings,
+        },
+    )
+}
+
+/// Returns `None` if the managers would refuse the address. Their reason is more precise than a probe's, for
+/// example if the address belongs to a node.
+fn validated_address(state: &ClusterState, create: &CreateFloatingIp) -> Option<Address> {
+    let change = Change::CreateFloatingIp(create.clone());
+    validate_change(&change).ok()?;
+    let command = Command {
+        change: Some(change),
+        ..Command::default()
+    };
+    state.clone().apply(state.index + 1, &command).address
+}
+
+/// Fails if a host answers for the address. Returns a warning if this node cannot probe it.
+async fn refuse_if_used(api: &Api, address: Address, interface: &str) -> Result<Option<String>, ApiError> {
+    let ip = address.ip();
+    match api.daemon.probe_address(address, interface).await? {
+        AddressUse::Unused => Ok(None),
+        AddressUse::UsedBy(user) => Err(api_error(
+            StatusCode::CONFLICT,
+            format!("{ip} is in use by {user}: choose another address, or add it with --force"),
+        )),
+        AddressUse::Unknown(reason) => Ok(Some(format!(
+            "this node cannot check whether another host uses {ip}: {reason}"
+        ))),
+    }
 }
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {

@@ -60,6 +60,14 @@ impl ClusterState {
     }
 }
 
+/// Returns a node that meets the address's constraints, and moves floating IPs through a provider's hook.
+pub fn node_with_hook<'a>(state: &'a ClusterState, spec: &FloatingIpSpec) -> Option<&'a Node> {
+    state.nodes.values().map(|node| &**node).find(|node| {
+        let has_hook = node.description.as_ref().is_some_and(|d| d.provider.is_some());
+        has_hook && constraint::first_unmet(&spec.constraints, node).is_none()
+    })
+}
+
 fn is_local(service: &Service) -> bool {
     uses_ingress(&service.ports) && mode_of(&service.spec) == Ok(IngressMode::Local)
 }

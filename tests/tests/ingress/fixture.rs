@@ -293,6 +293,11 @@ fn invalid_floating_ip_is_refused(fixture: &Fixture) -> Result<()> {
     for (address, word) in [
         ("192.168.50.100/24", "exists"),
         ("192.168.50.101", "prefix"),
+        ("192.168.50.3/24", "address of node node3"),
+        (
+            "192.168.50.250/24",
+            "in use by the host with the MAC address 52:54:00:00:32:fa",
+        ),
         ("fe80::1/64", "global"),
     ] {
         let error = node.skep_output(&[&add[..], &[address]].concat())?.refused()?;

@@ -32,6 +32,7 @@ pub fn run() -> Result<()> {
     let test = DualStack::build()?;
     test.switch_without_restarts()?;
     test.egress()?;
+    test.used_address()?;
     test.dedicated_address()?;
     test.failover()
 }
@@ -129,6 +130,22 @@ impl DualStack {
             ),
         )?;
         self.docker("service rm caller").map(drop)
+    }
+
+    /// An address that another host answers for needs `--force`.
+    fn used_address(&self) -> Result<()> {
+        const USED: &str = "2001:db8:50::77";
+        // A deprecated address does not become the source of the client's connections.
+        self.on_client(&format!(
+            "ip address add {USED}/64 dev eth0 nodad preferred_lft 0"
+        ))?;
+        let add = format!("floating-ip add {USED}/64");
+        let error = self.0.node(1).skep_output(&words(&add))?.refused()?;
+        ensure!(error.contains("is in use by"), "{error}");
+        self.skep(&format!("{add} --force"))?;
+        self.skep(&format!("floating-ip rm {USED}"))?;
+        self.on_client(&format!("ip address delete {USED}/64 dev eth0"))
+            .map(drop)
     }
 
     /// The address's label turns IPv6 on for its service, although the default is off.

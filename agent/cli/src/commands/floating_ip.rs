@@ -42,6 +42,9 @@ pub enum FloatingIpCommand {
         /// repeated
         #[arg(long, value_name = "CONSTRAINT")]
         nodes: Vec<String>,
+        /// Add the address even if another host answers for it
+        #[arg(short, long)]
+        force: bool,
     },
     /// Show which node holds each address, since when and why
     Ls {
@@ -76,7 +79,16 @@ pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
             address,
             interface,
             nodes,
-        } => add(&address, interface, nodes).await,
+            force,
+        } => {
+            let request = AddFloatingIpRequest {
+                address,
+                interface: interface.unwrap_or_default(),
+                constraints: nodes,
+                force,
+            };
+            add(&request).await
+        }
         FloatingIpCommand::Ls {
             settings: false,
             output,
@@ -105,14 +117,13 @@ async fn fetch_floating_ips() -> anyhow::Result<Vec<FloatingIpStatus>> {
     Ok(addresses)
 }
 
-async fn add(address: &str, interface: Option<String>, constraints: Vec<String>) -> anyhow::Result<()> {
-    let request = AddFloatingIpRequest {
-        address: address.to_string(),
-        interface: interface.unwrap_or_default(),
-        constraints,
-    };
-    let added: FloatingIpAdded = skep_client::post("/skep/floating-ips", &request).await?;
+async fn add(request: &AddFloatingIpRequest) -> anyhow::Result<()> {
+    let address = request.address.as_str();
+    let added: FloatingIpAdded = skep_client::post("/skep/floating-ips", request).await?;
     say!("{}", added.address.as_deref().unwrap_or(address));
+    for warning in &added.warnings {
+        say_error!("warning: {warning}");
+    }
     wait_until_listed(address, true).await;
     if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_ENDPOINT).await?.enabled {
         say_error!(
@@ -261,6 +272,7 @@ mod tests {
             address,
             interface,
             nodes,
+            force: false,
         } = parse(add).unwrap()
         else {
             panic!("not an add");

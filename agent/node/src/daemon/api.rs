@@ -20,7 +20,7 @@ use skep_model::api::certificates::CertificateList;
 use skep_model::api::dns::ZoneServerStatus;
 use skep_model::api::finding::Finding;
 use skep_model::api::gateway::RouterStats;
-use skep_model::api::ingress::FloatingIpStatusList;
+use skep_model::api::ingress::{AddressUse, FloatingIpStatusList};
 use skep_model::api::metrics::MetricsStatus;
 use skep_model::api::net::{Drops, FlowTables, Tunnel};
 use skep_model::api::progress::Progress;
@@ -31,7 +31,7 @@ use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{
-    Assignments, AttachmentId, Flow, FlowHistory, Nanos, NetworkId, NodeUsageStats, VolumeMarker,
+    Address, Assignments, AttachmentId, Flow, FlowHistory, Nanos, NetworkId, NodeUsageStats, VolumeMarker,
     VolumeSource,
 };
 use skep_monitoring::stats::measure;
@@ -44,7 +44,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{broadcast, watch};
 
 use super::{
-    Daemon, State, applied_index_report, errors, forward_to_task, managers, network_attach,
+    Daemon, State, address_probe, applied_index_report, errors, forward_to_task, managers, network_attach,
     resume_after_restart, status_endpoints, warnings,
 };
 use crate::state::MemberChannels;
@@ -222,6 +222,10 @@ impl NodeDaemon for Daemon {
 
     fn floating_ips(&self) -> FloatingIpStatusList {
         status_endpoints::floating_ips(self)
+    }
+
+    async fn probe_address(&self, address: Address, interface: &str) -> Result<AddressUse, ApiError> {
+        address_probe::run(self, address, interface).await
     }
 
     async fn measure(&self) -> Option<NodeUsageStats> {

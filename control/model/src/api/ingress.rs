@@ -100,6 +100,19 @@ pub struct AddFloatingIpRequest {
     pub interface: String,
     #[serde(default)]
     pub constraints: Vec<String>,
+    /// Whether to add the address without probing whether another host uses it.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// The result of probing an address before it becomes a floating IP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AddressUse {
+    Unused,
+    /// Holds a description of the host that has the address.
+    UsedBy(String),
+    /// Holds the reason why this node cannot probe the address.
+    Unknown(String),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -107,6 +120,7 @@ pub struct AddFloatingIpRequest {
 pub struct FloatingIpAdded {
     pub id: FloatingIpId,
     pub address: Option<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The body of `POST /skep/floating-ips/ADDRESS/move`.

@@ -1,6 +1,6 @@
-//! Schedules the announcements that a node sends after it takes over a floating IP. Also encodes ARP packets
-//! (RFC 826), including the request that tests a router, and neighbour advertisements (RFC 4861).
-//! `floating_ip/io/failover_actions.rs` and `floating_ip/io/router_check.rs` send the packets.
+//! Schedules the announcements that a node sends after it takes over a floating IP. Also encodes ARP
+//! (RFC 826) and neighbour discovery (RFC 4861), including the requests that test a router or probe an
+//! address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -14,7 +14,16 @@ pub const ETHERTYPE_ARP: u16 = 0x0806;
 /// Hardware type (Ethernet), protocol type (IPv4), and their address lengths.
 const ARP_HEADER_PREFIX: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: u8 = 1;
-const REPLY: u8 = 2;
+pub const REPLY: u8 = 2;
+
+pub const ETHERTYPE_IPV6: u16 = 0x86dd;
+pub const ICMPV6: u8 = 58;
+/// Neighbour discovery accepts only this hop limit, which proves that no router has forwarded the packet.
+const HOP_LIMIT: u8 = 255;
+const SOLICITATION: u8 = 135;
+pub const ADVERTISEMENT: u8 = 136;
+/// Ethernet header, IPv6 header and neighbour advertisement, without options.
+pub const ADVERTISEMENT_FRAME_LEN: usize = 78;
 
 /// The times of the first announcements after a takeover. The first is sent at once. The others are for
 /// receivers that missed it or were not ready.
@@ -52,29 +61,60 @@ pub fn announcements(mac: [u8; 6], address: IpAddr) -> Vec<Vec<u8>> {
 fn advertisement(mac: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
     const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
-    const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
-    const ICMPV6: u8 = 58;
-    const HOP_LIMIT: u8 = 255;
-    const ADVERTISEMENT: u8 = 136;
     const OVERRIDE: u8 = 0x20;
     const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
 
     let icmp_header = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
-    let mut message = [&icmp_header[..], &address.octets(), &TARGET_MAC_OPTION, &mac].concat();
+    let message = [&icmp_header[..], &address.octets(), &TARGET_MAC_OPTION, &mac].concat();
+    icmpv6_frame((mac, address), (ALL_NODES_MAC, ALL_NODES), message)
+}
+
+/// Builds a frame that asks whether any host uses `address`. It has no source address, so it changes no
+/// neighbour cache (RFC 5227, 2.1.1 and RFC 4862, 5.4.2).
+pub fn address_probe(mac: [u8; 6], address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => arp_request(mac, Ipv4Addr::UNSPECIFIED, address, None).into(),
+        IpAddr::V6(address) => {
+            let sender = (mac, Ipv6Addr::UNSPECIFIED);
+            icmpv6_frame(sender, solicited_node(address), solicitation(address))
+        }
+    }
+}
+
+/// Builds a neighbour solicitation without options.
+fn solicitation(target: Ipv6Addr) -> Vec<u8> {
+    [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets()].concat()
+}
+
+/// Returns the MAC and the address of the multicast group that a host with `address` joins (RFC 4291, 2.7.1).
+fn solicited_node(address: Ipv6Addr) -> ([u8; 6], Ipv6Addr) {
+    let [.., a, b, c] = address.octets();
+    let group = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c];
+    ([0x33, 0x33, 0xff, a, b, c], Ipv6Addr::from(group))
+}
+
+/// Adds the checksum and the headers to an ICMPv6 message.
+fn icmpv6_frame(from: ([u8; 6], Ipv6Addr), to: ([u8; 6], Ipv6Addr), mut message: Vec<u8>) -> Vec<u8> {
     let length = message.len() as u8;
-    let addresses = [address.octets(), ALL_NODES.octets()].concat();
+    let addresses = [from.1.octets(), to.1.octets()].concat();
     let sum = checksum(&[&addresses[..], &[0, length, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     let ip_header = [0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT];
-    [
-        &ALL_NODES_MAC[..],
-        &mac,
-        &ETHERTYPE_IPV6,
-        &ip_header,
-        &addresses,
-        &message,
-    ]
-    .concat()
+    let ethertype = ETHERTYPE_IPV6.to_be_bytes();
+    [&to.0[..], &from.0, &ethertype, &ip_header, &addresses, &message].concat()
+}
+
+/// If the frame is an ARP reply or a neighbour advertisement, returns the address and the MAC that has it.
+pub fn parse_reply(frame: &[u8]) -> Option<(IpAddr, [u8; 6])> {
+    if let Some((address, mac)) = parse_arp_reply(frame) {
+        return Some((address.into(), mac));
+    }
+    let frame = frame.first_chunk::<ADVERTISEMENT_FRAME_LEN>()?;
+    let is_advertisement = frame[12..14] == ETHERTYPE_IPV6.to_be_bytes()
+        && frame[20..22] == [ICMPV6, HOP_LIMIT]
+        && frame[54] == ADVERTISEMENT;
+    let target: [u8; 16] = frame[62..].try_into().ok()?;
+    is_advertisement.then_some((target.into(), frame[6..12].try_into().ok()?))
 }
 
 /// Computes the Internet checksum (RFC 1071) of an even number of bytes.
@@ -159,6 +199,33 @@ mod tests {
         expected[21] = 2;
         expected[32..38].copy_from_slice(&MAC);
         assert_eq!(reply, expected);
+    }
+
+    #[test]
+    fn probes_have_no_source_address() {
+        let probe = address_probe(MAC, ADDRESS.into());
+        assert_eq!(probe[..6], BROADCAST);
+        assert_eq!(probe[28..32], [0; 4]);
+        assert_eq!(probe[38..], ADDRESS.octets());
+
+        let address: Ipv6Addr = "2001:db8::12:3456".parse().unwrap();
+        let group: Ipv6Addr = "ff02::1:ff12:3456".parse().unwrap();
+        let probe = address_probe(MAC, address.into());
+        assert_eq!(probe[..6], [0x33, 0x33, 0xff, 0x12, 0x34, 0x56]);
+        assert_eq!(probe[22..38], [0; 16]);
+        assert_eq!(probe[38..54], group.octets());
+        assert_eq!(probe[62..], address.octets());
+        assert_eq!(checksum(&[&probe[22..], &[0, 24, 0, ICMPV6]].concat()), 0);
+    }
+
+    #[test]
+    fn announcements_are_replies_and_probes_are_not() {
+        for address in [IpAddr::V4(ADDRESS), "2001:db8::100".parse().unwrap()] {
+            let announcement = announcements(MAC, address).pop().unwrap();
+            assert_eq!(parse_reply(&announcement), Some((address, MAC)));
+            assert_eq!(parse_reply(&announcement[..40]), None);
+            assert_eq!(parse_reply(&address_probe(MAC, address)), None);
+        }
     }
 
     #[test]

@@ -113,7 +113,7 @@ pub fn entries(placements: &Placements) -> Vec<FloatingIpEntry> {
 }
 
 /// Returns the interface for a floating IP, or the reason why the configured or chosen link is unusable.
-fn choose_interface(
+pub(crate) fn choose_interface(
     assignment: &FloatingIpAssignment,
     snapshot: &Snapshot,
     data_path_address: IpAddr,

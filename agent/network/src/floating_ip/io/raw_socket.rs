@@ -1,22 +1,28 @@
-//! Raw sockets that send and receive ARP packets for floating IPs. `floating_ip/core/announce.rs` builds and
-//! schedules the packets.
+//! Raw sockets that send and receive ARP and neighbour discovery for floating IPs.
+//! `floating_ip/core/announce.rs` builds and schedules the packets.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
-use crate::floating_ip::core::announce::ETHERTYPE_ARP;
+use crate::floating_ip::core::announce::{
+    ADVERTISEMENT, ADVERTISEMENT_FRAME_LEN, ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, REPLY, parse_reply,
+};
+
+/// The max number of frames that one call reads from a socket. It exceeds what a socket's buffer holds.
+const BATCH: usize = 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RawSocketError {
-    #[error("open a raw socket for ARP: {0}")]
+    #[error("open a raw socket for ARP or neighbour discovery: {0}")]
     Open(#[source] io::Error),
-    #[error("send an ARP packet on interface {interface}: {source}")]
+    #[error("send a raw packet on interface {interface}: {source}")]
     Send { interface: usize, source: nix::Error },
-    #[error("receive ARP packets: {0}")]
+    #[error("receive raw packets: {0}")]
     Receive(#[source] nix::Error),
     #[error("list the interfaces: {0}")]
     Devices(#[source] nix::Error),
@@ -35,12 +41,37 @@ impl RawSocket {
         Self::open(None)
     }
 
-    /// Opens a socket that also receives the ARP packets of all interfaces.
+    /// Opens a socket that also receives the ARP replies of all interfaces.
     ///
     /// # Errors
     /// The socket cannot be opened.
     pub fn receiver() -> Result<Self, RawSocketError> {
-        Self::open(Some(Protocol::from(i32::from(ETHERTYPE_ARP.to_be()))))
+        Self::filtered(ETHERTYPE_ARP, &[(21, REPLY)])
+    }
+
+    /// Opens a socket that also receives the neighbour advertisements of all interfaces.
+    fn advertisement_receiver() -> Result<Self, RawSocketError> {
+        Self::filtered(ETHERTYPE_IPV6, &[(20, ICMPV6), (54, ADVERTISEMENT)])
+    }
+
+    /// Opens a socket for the frames that have each of these bytes at its offset. Without the filter, other
+    /// traffic would fill the socket's buffer, and replies would be lost.
+    fn filtered(ethertype: u16, bytes: &[(u32, u8)]) -> Result<Self, RawSocketError> {
+        // The opcodes of classic BPF (linux/bpf_common.h).
+        const LOAD_BYTE: u16 = 0x30;
+        const JUMP_IF_EQUAL: u16 = 0x15;
+        const RETURN: u16 = 0x06;
+
+        let mut program = Vec::new();
+        for &(offset, value) in bytes {
+            program.push(SockFilter::new(LOAD_BYTE, 0, 0, offset));
+            program.push(SockFilter::new(JUMP_IF_EQUAL, 1, 0, value.into()));
+            program.push(SockFilter::new(RETURN, 0, 0, 0));
+        }
+        program.push(SockFilter::new(RETURN, 0, 0, u32::MAX));
+        let socket = Self::open(Some(Protocol::from(i32::from(ethertype.to_be()))))?;
+        socket.0.attach_filter(&program).map_err(RawSocketError::Open)?;
+        Ok(socket)
     }
 
     fn open(protocol: Option<Protocol>) -> Result<Self, RawSocketError> {
@@ -74,6 +105,66 @@ impl RawSocket {
             Err(nix::Error::EAGAIN) => Ok(None),
             Err(error) => Err(RawSocketError::Receive(error)),
         }
+    }
+}
+
+/// An ARP reply or a neighbour advertisement.
+#[derive(Debug, Clone, Copy)]
+pub struct Reply {
+    pub ifindex: u32,
+    pub address: IpAddr,
+    pub mac: [u8; 6],
+}
+
+/// Asks for neighbours' addresses, and collects the replies. The socket of each address family is opened when
+/// it is first needed.
+#[derive(Debug, Default)]
+pub struct NeighbourSockets {
+    v4: Option<RawSocket>,
+    v6: Option<RawSocket>,
+}
+
+impl NeighbourSockets {
+    /// Sends a frame that asks for `target`.
+    ///
+    /// # Errors
+    /// The socket cannot be opened, or the kernel refuses the frame.
+    pub fn send(&mut self, device: &LinkAddr, target: IpAddr, frame: &[u8]) -> Result<(), RawSocketError> {
+        let slot = if target.is_ipv4() {
+            &mut self.v4
+        } else {
+            &mut self.v6
+        };
+        let socket = match slot.take() {
+            Some(socket) => socket,
+            None if target.is_ipv4() => RawSocket::receiver()?,
+            None => RawSocket::advertisement_receiver()?,
+        };
+        slot.insert(socket).send(device, frame)
+    }
+
+    /// Returns the replies that have arrived since the last call.
+    ///
+    /// # Errors
+    /// A socket reports an error.
+    pub fn replies(&self) -> Result<Vec<Reply>, RawSocketError> {
+        let mut replies = Vec::new();
+        let mut buffer = [0; ADVERTISEMENT_FRAME_LEN];
+        for socket in self.v4.iter().chain(&self.v6) {
+            for _ in 0..BATCH {
+                let Some((length, ifindex)) = socket.receive(&mut buffer)? else {
+                    break;
+                };
+                if let Some((address, mac)) = parse_reply(&buffer[..length]) {
+                    replies.push(Reply {
+                        ifindex,
+                        address,
+                        mac,
+                    });
+                }
+            }
+        }
+        Ok(replies)
     }
 }
 

@@ -1,0 +1,86 @@
+//! Finds out whether another host uses an address, with ARP probes (RFC 5227) or duplicate address detection
+//! (RFC 4862).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use nix::sys::socket::LinkAddr;
+use skep_model::FloatingIpAssignment;
+use skep_model::api::ingress::AddressUse;
+
+use crate::floating_ip::core::announce::address_probe;
+use crate::floating_ip::core::placement::{Interface, choose_interface};
+use crate::floating_ip::io::raw_socket::{self, NeighbourSockets, RawSocketError, Reply};
+use crate::links::core::interfaces::Snapshot;
+
+/// How many probes a new address gets, and how long each waits for an answer.
+const PROBE_COUNT: usize = 3;
+const PROBE_WAIT: Duration = Duration::from_millis(200);
+/// The pause before an answer is confirmed. A node answers for a removed floating IP until it learns of the
+/// removal, and users change an address's options by removing and adding it.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(1);
+
+/// Probes an address that is about to become a floating IP, on the interface that would carry it here.
+///
+/// # Errors
+/// The probes cannot be sent, or the answers cannot be read.
+pub async fn check_new(
+    floating_ip: &FloatingIpAssignment,
+    snapshot: &Snapshot,
+    data_path_address: IpAddr,
+) -> Result<AddressUse, RawSocketError> {
+    let address = floating_ip.address.ip();
+    if let Some(link) = snapshot.by_address(address) {
+        return Ok(AddressUse::UsedBy(format!(
+            "interface {} of this node",
+            link.name
+        )));
+    }
+    let interface = match choose_interface(floating_ip, snapshot, data_path_address) {
+        Ok(interface) => interface.filter(|interface| interface.carrier),
+        Err(reason) => return Ok(AddressUse::Unknown(reason)),
+    };
+    let devices = raw_socket::devices()?;
+    let found = interface.and_then(|interface| Some((*devices.get(&interface.index)?, interface)));
+    let Some((device, interface)) = found else {
+        return Ok(AddressUse::Unknown("its interface has no link".to_string()));
+    };
+    if find_user(address, &interface, &device, &devices).await? == AddressUse::Unused {
+        return Ok(AddressUse::Unused);
+    }
+    tokio::time::sleep(CONFIRMATION_DELAY).await;
+    find_user(address, &interface, &device, &devices).await
+}
+
+async fn find_user(
+    address: IpAddr,
+    interface: &Interface,
+    device: &LinkAddr,
+    devices: &BTreeMap<u32, LinkAddr>,
+) -> Result<AddressUse, RawSocketError> {
+    let mut sockets = NeighbourSockets::default();
+    for _ in 0..PROBE_COUNT {
+        sockets.send(device, address, &address_probe(interface.mac, address))?;
+        tokio::time::sleep(PROBE_WAIT).await;
+        let replies = sockets.replies()?;
+        let is_answer = |reply: &&Reply| is_conflict(reply, interface.index, address, devices);
+        if let Some(reply) = replies.iter().find(is_answer) {
+            return Ok(AddressUse::UsedBy(describe_sender(reply)));
+        }
+    }
+    Ok(AddressUse::Unused)
+}
+
+/// Whether another host has answered for `address` on this interface. The node itself may answer through a
+/// second interface in the same network.
+fn is_conflict(reply: &Reply, ifindex: u32, address: IpAddr, devices: &BTreeMap<u32, LinkAddr>) -> bool {
+    reply.ifindex == ifindex
+        && reply.address == address
+        && devices.values().all(|device| device.addr() != Some(reply.mac))
+}
+
+fn describe_sender(reply: &Reply) -> String {
+    let mac = reply.mac.map(|byte| format!("{byte:02x}")).join(":");
+    format!("the host with the MAC address {mac}")
+}
