@@ -30,6 +30,7 @@ use crate::encryption::io::{devices, tunnel};
 use crate::firewall::io::conntrack::Conntrack;
 use crate::firewall::io::input_filter::InputFilter;
 use crate::firewall::io::{nftables, watcher};
+use crate::floating_ip::io::address_probe::AddressProber;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
 use crate::floating_ip::io::failover_actions::NodeSink;
 use crate::floating_ip::io::provider_hook::Hook;
@@ -271,6 +272,7 @@ impl Startup {
         let sink = NodeSink {
             liveness: datapath.liveness()?,
             socket: RawSocket::sender()?,
+            prober: AddressProber::default(),
             local_floating_ips: local_floating_ips.clone(),
             routers,
             errors: error_sender,

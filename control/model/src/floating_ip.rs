@@ -36,7 +36,7 @@ pub struct FloatingIp {
     /// The number that identifies the address in probes. Numbers are never reused.
     #[prost(uint32, tag = "4")]
     pub index: u32,
-    /// A counter that starts at 0, and is incremented whenever the owners or observers change.
+    /// A counter that starts at 0, and rises whenever one of the lists of nodes changes.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
     /// The indexes of the nodes that may hold the address, in order of preference.
@@ -49,6 +49,10 @@ pub struct FloatingIp {
     /// rebalance the address. Reset to 0 when that node is no longer first in `owners`.
     #[prost(uint32, tag = "8")]
     pub moved_to: u32,
+    /// The indexes of the nodes that may still act on the configuration from before `--force-new-cluster` or
+    /// a restore. While there are any, a node holds the address only if no other host answers for it.
+    #[prost(uint32, repeated, tag = "9")]
+    pub stale_nodes: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -88,6 +92,8 @@ pub struct FloatingIpRank {
     pub owners: Vec<u32>,
     #[prost(uint32, repeated, tag = "4")]
     pub observers: Vec<u32>,
+    #[prost(uint32, repeated, tag = "5")]
+    pub stale_nodes: Vec<u32>,
 }
 
 /// Makes a node the preferred owner of a floating IP.

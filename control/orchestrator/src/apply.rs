@@ -87,6 +87,7 @@ impl ClusterState {
                 volume_backups::abandon(self, at);
                 volume_replication::abandon(self);
                 volume_records::reports::on_state_restored(self, at);
+                floating_ip::on_state_restored(self, at, &c.node_id);
             }),
             Change::FinishRootRotation(c) => cluster::finish_rotation(self, at, c),
             Change::CreateNode(c) => node::create(self, at, c),

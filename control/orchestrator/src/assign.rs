@@ -336,6 +336,7 @@ fn floating_ips(state: &ClusterState) -> Vec<FloatingIpAssignment> {
             interface: address.spec.interface.clone(),
             epoch: address.epoch,
             owners: address.owners.clone(),
+            stale_nodes: address.stale_nodes.clone(),
             observers: address.observers.clone(),
             dedicated: dedicated_ips.contains(&parsed.ip()),
             provider: provider.collect(),

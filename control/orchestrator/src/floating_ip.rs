@@ -60,6 +60,13 @@ impl ClusterState {
     }
 }
 
+/// Whether the ranking differs from the stored one.
+pub fn is_changed_by(address: &FloatingIp, rank: &FloatingIpRank) -> bool {
+    address.owners != rank.owners
+        || address.observers != rank.observers
+        || address.stale_nodes != rank.stale_nodes
+}
+
 /// Returns a node that meets the address's constraints, and moves floating IPs through a provider's hook.
 pub fn node_with_hook<'a>(state: &'a ClusterState, spec: &FloatingIpSpec) -> Option<&'a Node> {
     state.nodes.values().map(|node| &**node).find(|node| {

@@ -58,13 +58,16 @@ pub fn plan(
         time,
         new_id,
         plan: Plan {
-            ranks: floating_ip::rank(state),
+            ranks: floating_ip::rank(state, time),
             ..Plan::default()
         },
         touched: BTreeSet::new(),
         service_id: ServiceId::NONE,
         job_iteration: None,
     };
+    if let Some(until) = floating_ip::managers_stale_until(state, time) {
+        round.wake_at(until);
+    }
     for (service_id, at) in skip_cache.pending_wakeups(&dirty) {
         round.service_id = service_id;
         round.wake_at(at);

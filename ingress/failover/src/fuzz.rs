@@ -8,7 +8,7 @@ use std::time::Duration;
 use ring::hmac;
 use skep_fuzz::{Format, Target, reach};
 
-use crate::core::lease::Environment;
+use crate::core::lease::{AddressProbe, Environment};
 use crate::core::lease_status::Reason;
 use crate::core::message::{Claim, ClaimResponse, MAX_LEN, Message, Part, Tenure, Verdict};
 use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
@@ -44,6 +44,7 @@ fn lease() -> Lease {
         epoch: 1,
         owners: NODES.to_vec(),
         observers: NODES.to_vec(),
+        stale_nodes: Vec::new(),
     }
 }
 
@@ -106,6 +107,10 @@ struct Host;
 impl Environment for Host {
     fn may_hold(&mut self, _: u32, _: bool) -> bool {
         true
+    }
+
+    fn probe_address(&mut self, _: u32) -> AddressProbe {
+        AddressProbe::Unanswered
     }
 
     fn unix_ms(&self) -> u64 {

@@ -24,6 +24,7 @@ pub mod io;
 mod simulation;
 
 pub use self::core::keys::Keys;
+pub use self::core::lease::AddressProbe;
 pub use self::core::lease_status::{LeaseStatus, Reason};
 pub use self::core::path_fault::{PathFault, Silence};
 pub use self::core::probe_spec::{Lease, Peer, ProbeSpec};

@@ -5,6 +5,7 @@ mod chaos;
 mod failure_detection;
 mod keys;
 mod leases;
+mod recovery;
 mod sim;
 
 /// The seeds for a test. `SKEP_SEEDS` overrides their number, and `SKEP_SEED` sets the first seed.

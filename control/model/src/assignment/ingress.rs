@@ -98,7 +98,7 @@ pub struct FloatingIpAssignment {
     /// The interface that carries the address on every owner. If empty, each owner chooses an interface.
     #[prost(string, tag = "4")]
     pub interface: String,
-    /// A counter that is incremented whenever the owners or observers change.
+    /// A counter that rises whenever one of the lists of nodes changes.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
     /// The indexes of the nodes that may hold the address, in order of preference.
@@ -115,4 +115,7 @@ pub struct FloatingIpAssignment {
     /// address.
     #[prost(btree_map = "uint32, message", tag = "9")]
     pub provider: BTreeMap<u32, ProviderStatus>,
+    /// See [`crate::FloatingIp::stale_nodes`].
+    #[prost(uint32, repeated, tag = "10")]
+    pub stale_nodes: Vec<u32>,
 }

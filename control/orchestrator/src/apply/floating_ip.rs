@@ -22,6 +22,9 @@ use crate::state::{ClusterState, node_name};
 /// The max number of floating IPs. There is a limit because every node keeps a table of all floating IPs, and
 /// must renew a lease for each address that it holds.
 const MAX_ADDRESSES: usize = 256;
+/// The first epoch after a recovery is the swarm's generation times this number. The generation is at least
+/// the time in seconds, so that epoch exceeds all epochs of the lost managers.
+const EPOCHS_PER_GENERATION: u64 = 1_000_000;
 
 /// Adds a floating IP. No node may hold the address until the leader's next plan ranks the nodes.
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateFloatingIp) -> ApplyResult {
@@ -112,8 +115,7 @@ pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankFloatingIps) -> 
         let Some(record) = state.floating_ips.get_mut(&rank.id) else {
             continue;
         };
-        let is_unchanged = record.owners == rank.owners && record.observers == rank.observers;
-        if record.epoch != rank.epoch || is_unchanged {
+        if record.epoch != rank.epoch || !floating_ip::is_changed_by(record, rank) {
             continue;
         }
         let record = Arc::make_mut(record);
@@ -122,10 +124,59 @@ pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankFloatingIps) -> 
         }
         record.owners.clone_from(&rank.owners);
         record.observers.clone_from(&rank.observers);
+        record.stale_nodes.clone_from(&rank.stale_nodes);
         record.epoch += 1;
         at.touch(&mut record.meta);
     }
     Ok(Applied::default())
+}
+
+/// Marks the observers of all addresses as stale after `--force-new-cluster` or a restore. The manager counts
+/// too, because the host that it replaces may still run.
+pub fn on_state_restored(state: &mut ClusterState, at: ApplyContext, manager: &NodeId) {
+    let generation = state.cluster.as_ref().map_or(0, |cluster| cluster.generation);
+    let manager = state.nodes.get(manager).map(|node| node.index);
+    let ids: Vec<FloatingIpId> = state.floating_ips.values().map(|a| a.id.clone()).collect();
+    for id in &ids {
+        update(state, at, id, |record| {
+            record
+                .stale_nodes
+                .extend(record.observers.iter().copied().chain(manager));
+            record.stale_nodes.sort_unstable();
+            record.stale_nodes.dedup();
+            // Surviving nodes ignore an epoch that is lower than theirs, and the state may be old.
+            record.epoch = record.epoch.max(generation.saturating_mul(EPOCHS_PER_GENERATION));
+        });
+    }
+}
+
+/// Records that a worker has a session with the current managers, and so is not stale.
+pub fn on_worker_connected(state: &mut ClusterState, at: ApplyContext, node: u32) {
+    let affected = state
+        .floating_ips
+        .values()
+        .filter(|a| a.stale_nodes.contains(&node));
+    let ids: Vec<FloatingIpId> = affected.map(|a| a.id.clone()).collect();
+    for id in &ids {
+        update(state, at, id, |record| {
+            record.stale_nodes.retain(|stale| *stale != node)
+        });
+    }
+}
+
+/// Changes an address's lists of nodes, and starts a new epoch.
+fn update(
+    state: &mut ClusterState,
+    at: ApplyContext,
+    id: &FloatingIpId,
+    change: impl FnOnce(&mut FloatingIp),
+) {
+    if let Some(record) = state.floating_ips.get_mut(id) {
+        let record = Arc::make_mut(record);
+        change(record);
+        record.epoch = record.epoch.saturating_add(1);
+        at.touch(&mut record.meta);
+    }
 }
 
 pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveFloatingIp) -> ApplyResult {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult, check_version};
-use super::{join_token, node_claims, probe_key, task_teardown, volume_records};
+use super::{floating_ip, join_token, node_claims, probe_key, task_teardown, volume_records};
 use crate::errors::{duplicate, failed_precondition, invalid, not_found};
 use crate::restore_warning::last_modified;
 use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
@@ -238,12 +238,18 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     }
     node_claims::check(state, at, Some(&*record), &mut node, c.description.is_some());
     let had_session = node.had_session;
+    // Only a node's own session reports a state other than `Down`.
+    let is_connected = c.state.is_some() && node.state() != NodeState::Down;
+    let connected_worker = (is_connected && node.raft_id == 0).then_some(node.index);
     let has_returned = record.state() != NodeState::Ready && node.state() == NodeState::Ready;
     if node != *record {
         at.touch(&mut node.meta);
         state.nodes.insert(c.id.clone(), Arc::new(node));
         node_claims::settle(state, at, &c.id, Some(&*record));
         super::feature_level::track_next_level(state, at);
+    }
+    if let Some(index) = connected_worker {
+        floating_ip::on_worker_connected(state, at, index);
     }
     if has_returned {
         // A returning node stops all containers that are no longer assigned to it, so their addresses will

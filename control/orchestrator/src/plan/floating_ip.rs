@@ -11,11 +11,15 @@ use std::collections::BTreeMap;
 
 use skep_model::*;
 
-use crate::floating_ip::{Candidates, MAX_OWNERS, ServiceIndex, candidates};
+use super::time::PlanTime;
+use crate::floating_ip::{Candidates, MAX_OWNERS, ServiceIndex, candidates, is_changed_by};
 use crate::state::ClusterState;
 
 /// The maximum number of observers per address.
 const MAX_OBSERVERS: usize = 7;
+/// How long a manager stays stale after a recovery. A restored manager has the index of the host that it
+/// replaces, so its session says nothing about that host.
+const MANAGER_STALE_TIME: Nanos = 60 * SECOND;
 
 /// A floating IP whose failover order is being computed.
 struct Ranking<'a> {
@@ -29,7 +33,7 @@ struct Ranking<'a> {
 
 /// Computes the failover order and the observers of every floating IP. Returns only the results that differ
 /// from the state.
-pub fn rank(state: &ClusterState) -> Vec<FloatingIpRank> {
+pub fn rank(state: &ClusterState, time: PlanTime) -> Vec<FloatingIpRank> {
     if state.floating_ips.is_empty() {
         return Vec::new();
     }
@@ -60,7 +64,8 @@ pub fn rank(state: &ClusterState) -> Vec<FloatingIpRank> {
     let ranks = rankings.into_iter().map(|r| FloatingIpRank {
         id: r.address.id.clone(),
         epoch: r.address.epoch,
-        observers: select_observers(state, &r.address.observers),
+        observers: select_observers(state, r.address),
+        stale_nodes: stale_nodes(state, r.address, time),
         owners: r.owners,
     });
     ranks.filter(|r| differs(state, r)).collect()
@@ -68,7 +73,28 @@ pub fn rank(state: &ClusterState) -> Vec<FloatingIpRank> {
 
 fn differs(state: &ClusterState, rank: &FloatingIpRank) -> bool {
     let stored = state.floating_ips.get(&rank.id);
-    stored.is_some_and(|a| a.owners != rank.owners || a.observers != rank.observers)
+    stored.is_some_and(|a| is_changed_by(a, rank))
+}
+
+/// The time at which managers stop being stale, if that is still to come.
+pub fn managers_stale_until(state: &ClusterState, time: PlanTime) -> Option<Timestamp> {
+    let restored = state.cluster.as_ref()?.restored?;
+    let until = time.delay_start(restored.at).saturating_add(MANAGER_STALE_TIME);
+    let has_stale_nodes = state.floating_ips.values().any(|a| !a.stale_nodes.is_empty());
+    (has_stale_nodes && time.now() < until).then_some(until)
+}
+
+/// Returns the nodes that stay stale. `apply/floating_ip.rs` removes a worker as soon as it connects.
+fn stale_nodes(state: &ClusterState, address: &FloatingIp, time: PlanTime) -> Vec<u32> {
+    let stays = |index: &u32| {
+        let node = state.nodes.values().find(|n| n.index == *index);
+        node.is_some_and(|node| {
+            node.raft_id == 0
+                || node.state() == NodeState::Down
+                || managers_stale_until(state, time).is_some()
+        })
+    };
+    address.stale_nodes.iter().copied().filter(stays).collect()
 }
 
 /// Chooses the first-ranked node for each address, so that the addresses are spread evenly.
@@ -185,10 +211,14 @@ impl Ranking<'_> {
 /// ready. Without that majority, this manager may itself be cut off, and the unreachable observers may have
 /// granted the lease to another node. No observer is added while most of the current ones are unreachable,
 /// because the new observers could form a second majority without them.
-fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
+///
+/// A stale node that is down counts as removed. By recovering the swarm, the user has declared it lost.
+fn select_observers(state: &ClusterState, address: &FloatingIp) -> Vec<u32> {
+    let current = &address.observers;
     let mut nodes: Vec<(u32, bool)> = state
         .nodes
         .values()
+        .filter(|n| n.state() != NodeState::Down || !address.stale_nodes.contains(&n.index))
         .map(|n| (n.index, n.state() == NodeState::Ready))
         .collect();
     nodes.sort_unstable();

@@ -100,6 +100,73 @@ fn no_observer_is_added_while_most_are_unreachable() {
     assert_ne!(observers(&world), before);
 }
 
+/// Applies `--force-new-cluster` on m1, which has the index 1. The index of n00 is 2.
+fn recover(world: &mut World) {
+    let applied = world.apply(Change::ForceNewCluster(ForceNewCluster {
+        node_id: "m1".into(),
+        manager_address: "m1:2377".to_string(),
+        ..Default::default()
+    }));
+    assert_eq!(applied.rejection, None);
+    set_state(world, "m1", NodeState::Ready);
+}
+
+/// Plans, and returns the observers and the stale nodes of the first address.
+fn observers_and_stale_nodes(world: &mut World) -> (Vec<u32>, Vec<u32>) {
+    world.plan();
+    let address = &world.state.floating_ips["a00"];
+    (address.observers.clone(), address.stale_nodes.clone())
+}
+
+#[test]
+fn a_recovery_replaces_the_observers_that_never_connect() {
+    let mut world = swarm(2, 1);
+    recover(&mut world);
+    assert_eq!(
+        observers_and_stale_nodes(&mut world),
+        (vec![1, 2, 3], vec![1, 2, 3])
+    );
+    for id in ["n00", "n01"] {
+        set_state(&mut world, id, NodeState::Down);
+    }
+    assert_eq!(observers_and_stale_nodes(&mut world), (vec![1], vec![1, 2, 3]));
+
+    world.now = world.plan().expect("the manager stays stale for ever");
+    assert_eq!(observers_and_stale_nodes(&mut world), (vec![1], vec![2, 3]));
+    set_state(&mut world, "n00", NodeState::Ready);
+    assert_eq!(observers_and_stale_nodes(&mut world), (vec![1, 2], vec![3]));
+    world.apply(Change::RemoveNode(RemoveNode {
+        id: "n01".into(),
+        ..Default::default()
+    }));
+    assert_eq!(observers_and_stale_nodes(&mut world), (vec![1, 2], vec![]));
+}
+
+#[test]
+fn observers_that_fail_after_they_have_connected_are_kept() {
+    let mut world = swarm(2, 1);
+    recover(&mut world);
+    for state in [NodeState::Ready, NodeState::Down] {
+        for id in ["n00", "n01"] {
+            set_state(&mut world, id, state);
+        }
+    }
+    assert_eq!(observers_and_stale_nodes(&mut world), (vec![1, 2, 3], vec![1]));
+}
+
+#[test]
+fn the_epoch_of_a_restored_state_exceeds_those_after_the_backup() {
+    let epoch = |world: &World| world.state.floating_ips["a00"].epoch;
+    let mut lost = swarm(2, 1);
+    for state in [NodeState::Down, NodeState::Ready, NodeState::Down] {
+        set_state(&mut lost, "n00", state);
+        lost.plan();
+    }
+    let mut restored = swarm(2, 1);
+    recover(&mut restored);
+    assert!(epoch(&restored) > epoch(&lost));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 

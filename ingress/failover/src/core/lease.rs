@@ -24,13 +24,19 @@
 //! new set. It is also safe if the old holder and the new claimant can both reach the same node, because
 //! every node adopts the newest configuration (epoch) that it receives.
 //!
+//! A **recovery** of the swarm replaces lost observers without such a majority. While stale nodes may still
+//! use the old observers, the new ones keep sending them the configuration. An owner then claims the address
+//! only if no host answers for it, and the holder gives it up as soon as one does.
+//!
 //! - [`granting`] records which node an observer has granted an address to.
 //! - [`claiming`] claims an address and hands it over, on a node that may hold it.
 //! - [`holder_state`] tracks the current holder, on every node.
-//! - [`address`] combines the three for one address.
+//! - [`conflicts`] detects other hosts that answer for the address.
+//! - [`address`] combines these for one address.
 
 pub mod address;
 pub mod claiming;
+mod conflicts;
 mod environment;
 pub mod granting;
 pub mod holder_state;
@@ -43,7 +49,7 @@ use crate::core::lease_status::LeaseStatus;
 use crate::core::message::{Part, Tenure};
 use crate::core::probe_spec::Lease;
 use address::Address;
-pub use environment::{Context, Environment};
+pub use environment::{AddressProbe, Context, Environment};
 pub use granting::LEASE;
 
 /// One node's state for all leases.
@@ -115,6 +121,12 @@ impl Leases {
     pub fn stop(&mut self) {
         self.stopping = true;
         self.addresses.values_mut().for_each(Address::stop);
+    }
+
+    /// Returns the configurations that stale nodes need, each with its receiver.
+    pub fn configs_for_stale_nodes(&self) -> Vec<(u32, Part)> {
+        let addresses = self.addresses.values();
+        addresses.flat_map(Address::configs_for_stale_nodes).collect()
     }
 
     /// Takes the messages to send, each with its receiver.

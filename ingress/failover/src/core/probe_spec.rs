@@ -18,12 +18,15 @@ pub struct Peer {
 pub struct Lease {
     /// Identifies the address in messages. Indexes are never reused.
     pub index: u32,
-    /// The version of this configuration. It rises with every change of owners or observers.
+    /// The version of this configuration. It rises with every change.
     pub epoch: u64,
     /// The nodes that may hold the address, highest rank first.
     pub owners: Vec<u32>,
     /// The nodes that vote on the lease.
     pub observers: Vec<u32>,
+    /// The nodes that may still use the observers from before a recovery of the swarm. A majority of those
+    /// observers need not overlap with a majority of the current ones.
+    pub stale_nodes: Vec<u32>,
 }
 
 /// The configuration of a node's probes.

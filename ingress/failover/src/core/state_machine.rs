@@ -182,6 +182,10 @@ impl Node {
             for node in self.detector.monitored() {
                 self.outbox.entry(node).or_default().push(suspected.clone());
             }
+            // A stale node that boots must get these before its first claim, which follows after one lease.
+            for (node, config) in self.leases.configs_for_stale_nodes() {
+                self.outbox.entry(node).or_default().push(config);
+            }
         }
         if self.repeats > 0 || now >= self.next_broadcast {
             self.next_broadcast = now + BROADCAST_INTERVAL;

@@ -1,6 +1,7 @@
 //! Callbacks that run as soon as a node is marked as dead or a floating IP changes its holder. They run
 //! on the probes' own thread. `agent/network/src/floating_ip/io/failover_actions.rs` implements them.
 
+use crate::core::lease::AddressProbe;
 use crate::core::lease_status::LeaseStatus;
 
 /// Callbacks on the probe thread. They must not block, because that delays all probes and leases.
@@ -18,4 +19,10 @@ pub trait Sink: Send + 'static {
     /// Whether this node may take the address now: the interface exists and has carrier. With `alone`, the
     /// node must also confirm that it is still connected, because the only other observer is silent.
     fn may_hold(&mut self, index: u32, alone: bool) -> bool;
+
+    /// Sends an ARP probe or a neighbour solicitation for the address. Returns whether another host has
+    /// answered since the last call.
+    fn probe_address(&mut self, _index: u32) -> AddressProbe {
+        AddressProbe::Failed
+    }
 }

@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 use crate::core::detector::{INTERVAL, STARVED_AFTER};
 use crate::core::host_liveness::Hosts;
 use crate::core::keys::Keys;
-use crate::core::lease::Environment;
+use crate::core::lease::{AddressProbe, Environment};
 use crate::core::lease_status::LeaseStatus;
 use crate::core::message::{MAX_LEN, Message};
 use crate::core::path_fault::{PathFault, Sources};
@@ -69,6 +69,10 @@ struct SinkEnvironment(Box<dyn Sink>);
 impl Environment for SinkEnvironment {
     fn may_hold(&mut self, index: u32, alone: bool) -> bool {
         self.0.may_hold(index, alone)
+    }
+
+    fn probe_address(&mut self, index: u32) -> AddressProbe {
+        self.0.probe_address(index)
     }
 
     fn unix_ms(&self) -> u64 {

@@ -17,7 +17,7 @@ const fn ms100() -> Duration {
 }
 
 /// A swarm in which the first owner holds the address.
-fn settled(seed: u64, count: u32, owners: &[u32], observers: &[u32]) -> Sim {
+pub fn settled(seed: u64, count: u32, owners: &[u32], observers: &[u32]) -> Sim {
     let mut sim = Sim::new(seed, count, owners, observers);
     sim.until_held_by(&owners[..1], ms(1500));
     let lead = sim.rng.below(700);

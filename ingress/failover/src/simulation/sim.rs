@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::core::keys::Keys;
-use crate::core::lease::Environment;
+use crate::core::lease::{AddressProbe, Environment};
 use crate::core::message::Message;
 use crate::core::path_fault::Silence;
 use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
@@ -65,15 +65,27 @@ pub enum State {
     Dead,
 }
 
+#[derive(Default)]
 struct SimEnvironment {
     able: bool,
     connected: bool,
+    /// Whether another node would answer an ARP probe now, and whether one answered the last probe.
+    sees_holder: bool,
+    was_answered: bool,
     unix_ms: u64,
 }
 
 impl Environment for SimEnvironment {
     fn may_hold(&mut self, _: u32, alone: bool) -> bool {
         self.able && (self.connected || !alone)
+    }
+
+    fn probe_address(&mut self, _: u32) -> AddressProbe {
+        if std::mem::replace(&mut self.was_answered, self.sees_holder) {
+            AddressProbe::Answered
+        } else {
+            AddressProbe::Unanswered
+        }
     }
 
     fn unix_ms(&self) -> u64 {
@@ -123,6 +135,8 @@ pub struct Sim {
     in_flight: BTreeMap<(Duration, u64), (u32, Vec<u8>)>,
     sent: u64,
     pub cut: BTreeSet<(u32, u32)>,
+    /// Whether a cut link loses ARP too. Otherwise it loses only datagrams, as a firewall would.
+    pub cuts_arp: bool,
     pub loss_percent: u64,
     pub duplicate_percent: u64,
     /// The range of a datagram's network delay, in microseconds.
@@ -151,6 +165,7 @@ impl Sim {
             in_flight: BTreeMap::new(),
             sent: 0,
             cut: BTreeSet::new(),
+            cuts_arp: false,
             loss_percent: 0,
             duplicate_percent: 0,
             delay: (100, 1500),
@@ -160,6 +175,7 @@ impl Sim {
                 epoch: 1,
                 owners: owners.to_vec(),
                 observers: observers.to_vec(),
+                stale_nodes: Vec::new(),
             },
             allow_two_holders: false,
             history: Vec::new(),
@@ -194,7 +210,7 @@ impl Sim {
             environment: SimEnvironment {
                 able: before.as_ref().is_none_or(|before| before.environment.able),
                 connected: before.as_ref().is_none_or(|before| before.environment.connected),
-                unix_ms: 0,
+                ..SimEnvironment::default()
             },
             clock_offset: before.as_ref().map_or(ahead, |before| before.clock_offset),
             drift_ppm: before.as_ref().map_or(drift_ppm, |before| before.drift_ppm),
@@ -353,10 +369,13 @@ impl Sim {
     fn wake(&mut self) {
         let now = self.now;
         let mut sent = Vec::new();
-        for machine in self.machines.values_mut() {
+        let holders = self.holders();
+        for (&index, machine) in &mut self.machines {
             if machine.state != State::Up || machine.wake > now {
                 continue;
             }
+            let is_cut = |other: u32| self.cuts_arp && self.cut.contains(&(other, index));
+            machine.environment.sees_holder = holders.iter().any(|&other| other != index && !is_cut(other));
             let local = machine.local(now);
             machine.environment.unix_ms = now.as_millis() as u64;
             if !std::mem::replace(&mut machine.is_config_applied, true) {

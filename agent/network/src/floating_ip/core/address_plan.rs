@@ -87,6 +87,7 @@ mod tests {
                 dedicated: false,
                 interface: Some(interface),
                 is_two_node: false,
+                has_hook: false,
                 unconfirmed: BTreeSet::new(),
             };
             (u32::from(n), placement)

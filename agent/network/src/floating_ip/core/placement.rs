@@ -28,6 +28,8 @@ pub struct Placement {
     /// Whether the swarm is too small to keep a majority when a node fails. If so, a node that loses contact
     /// with the other node checks its own link.
     pub is_two_node: bool,
+    /// Whether a cloud provider's hook moves the address.
+    pub has_hook: bool,
     /// The candidate nodes that move this address through a cloud provider (`--floating-ip-hook`), but have
     /// not yet confirmed that the provider routes it to them.
     pub unconfirmed: BTreeSet<u32>,
@@ -92,6 +94,7 @@ pub fn placements(
             dedicated: assignment.dedicated,
             interface,
             is_two_node: assignment.observers.len() <= MAX_OBSERVERS_WITHOUT_MAJORITY,
+            has_hook: !assignment.provider.is_empty(),
             unconfirmed: unconfirmed.map(|(node, _)| *node).collect(),
         };
         by_index.insert(assignment.index, placement);

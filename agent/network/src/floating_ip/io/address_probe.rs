@@ -1,14 +1,17 @@
 //! Finds out whether another host uses an address, with ARP probes (RFC 5227) or duplicate address detection
-//! (RFC 4862).
+//! (RFC 4862). `ingress/failover/src/core/lease/address/probing.rs` decides when an existing floating IP is
+//! probed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use nix::sys::socket::LinkAddr;
+use skep_failover::AddressProbe;
 use skep_model::FloatingIpAssignment;
 use skep_model::api::ingress::AddressUse;
 
+use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::core::announce::address_probe;
 use crate::floating_ip::core::placement::{Interface, choose_interface};
 use crate::floating_ip::io::raw_socket::{self, NeighbourSockets, RawSocketError, Reply};
@@ -70,6 +73,67 @@ async fn find_user(
         }
     }
     Ok(AddressUse::Unused)
+}
+
+/// Probes floating IPs for the leases. It never blocks, because it runs on the probe thread.
+#[derive(Debug, Default)]
+pub struct AddressProber {
+    sockets: NeighbourSockets,
+    /// The answers that were read but not returned yet, by lease index.
+    answers: BTreeMap<u32, Reply>,
+    /// The problem that the last probe of each address found, by lease index.
+    problems: BTreeMap<u32, String>,
+}
+
+impl AddressProber {
+    /// Implements [`skep_failover::Sink::probe_address`]. Also returns a log message if the probe has
+    /// found a new problem.
+    pub fn probe(&mut self, local: &LocalFloatingIps, index: u32) -> (AddressProbe, Option<String>) {
+        let Some(placement) = local.placements.get(&index) else {
+            return (AddressProbe::Failed, None);
+        };
+        // A cloud answers for every address, and routes it to only one node.
+        if placement.has_hook {
+            return (AddressProbe::Unanswered, None);
+        }
+        let interface = placement.interface.as_ref();
+        let sender =
+            interface.and_then(|interface| Some((local.devices.get(&interface.index)?, interface.mac)));
+        let Some((device, mac)) = sender else {
+            return (AddressProbe::Failed, None);
+        };
+        let address = placement.address;
+        let sent = self
+            .read_answers(local)
+            .and_then(|()| self.sockets.send(device, address, &address_probe(mac, address)));
+        let (result, problem) = match (self.answers.remove(&index), sent) {
+            (Some(reply), _) => {
+                let problem = format!("{address} is in use by {}", describe_sender(&reply));
+                (AddressProbe::Answered, problem)
+            }
+            (None, Err(error)) => (AddressProbe::Failed, format!("cannot probe {address}: {error}")),
+            (None, Ok(())) => {
+                self.problems.remove(&index);
+                return (AddressProbe::Unanswered, None);
+            }
+        };
+        let is_new = self.problems.get(&index) != Some(&problem);
+        self.problems.insert(index, problem.clone());
+        (result, is_new.then_some(problem))
+    }
+
+    fn read_answers(&mut self, local: &LocalFloatingIps) -> Result<(), RawSocketError> {
+        for reply in self.sockets.replies()? {
+            for (index, placement) in &local.placements {
+                if let Some(interface) = &placement.interface
+                    && is_conflict(&reply, interface.index, placement.address, &local.devices)
+                {
+                    self.answers.insert(*index, reply);
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether another host has answered for `address` on this interface. The node itself may answer through a

@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use skep_ebpf_loader::Liveness;
 use skep_failover::io::clock::monotonic;
-use skep_failover::{LeaseStatus, Sink};
+use skep_failover::{AddressProbe, LeaseStatus, Sink};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::core::announce::{announcement_delay, announcements};
 use crate::floating_ip::core::placement::Interface;
+use crate::floating_ip::io::address_probe::AddressProber;
 use crate::floating_ip::io::provider::{Lease, Leases};
 use crate::floating_ip::io::raw_socket::RawSocket;
 use crate::floating_ip::io::router_check::LastReplies;
@@ -31,6 +32,7 @@ const ROUTER_TIMEOUT: Duration = Duration::from_millis(650);
 pub struct NodeSink {
     pub liveness: Liveness,
     pub socket: RawSocket,
+    pub prober: AddressProber,
     pub local_floating_ips: watch::Receiver<Arc<LocalFloatingIps>>,
     pub routers: watch::Receiver<Arc<LastReplies>>,
     /// Error messages for the log.
@@ -131,6 +133,15 @@ impl Sink for NodeSink {
         let replies = self.routers.borrow();
         let last_reply = replies.get(&(interface.index, router));
         last_reply.is_some_and(|at| at.elapsed() < ROUTER_TIMEOUT)
+    }
+
+    fn probe_address(&mut self, index: u32) -> AddressProbe {
+        let local_floating_ips = self.local_floating_ips.borrow().clone();
+        let (result, problem) = self.prober.probe(&local_floating_ips, index);
+        if let Some(problem) = problem {
+            self.report_error(problem);
+        }
+        result
     }
 }
 

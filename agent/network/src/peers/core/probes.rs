@@ -31,6 +31,7 @@ pub fn leases(assignments: &Assignments) -> Vec<Lease> {
         epoch: floating_ip.epoch,
         owners: floating_ip.owners.clone(),
         observers: floating_ip.observers.clone(),
+        stale_nodes: floating_ip.stale_nodes.clone(),
     });
     leases.collect()
 }

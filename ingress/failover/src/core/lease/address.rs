@@ -1,12 +1,15 @@
 //! Handles other nodes' messages about one floating IP, such as claims, hand-overs and releases.
 //! `address/timers.rs` handles the passing of time, and `claiming.rs` has the waiting times.
+//! `address/probing.rs` decides when other hosts must not answer for the address.
 
+mod probing;
 mod timers;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::claiming::{IncomingTransfer, Owner, RANK_WAIT, is_better, rank};
+use super::claiming::{IncomingTransfer, Owner, RANK_WAIT, RETRY_INTERVAL, is_better, rank};
+use super::conflicts::ConflictDetector;
 use super::environment::Context;
 use super::granting::{LEASE, Observer};
 use super::holder_state::HolderState;
@@ -29,6 +32,7 @@ pub struct Address {
     observer: Observer,
     owner: Owner,
     holder_state: HolderState,
+    conflicts: ConflictDetector,
     /// A release to resend: the claim's number, the remaining repeats, and the time of the next one.
     releasing: Option<(u64, u8, Duration)>,
     pub outbox: Vec<(u32, Part)>,
@@ -44,6 +48,7 @@ impl Address {
             observer: Observer::new(started, now),
             owner: Owner::new(now + LEASE),
             holder_state: HolderState::new(now),
+            conflicts: ConflictDetector::default(),
             releasing: None,
             outbox: Vec::new(),
             changed: true,
@@ -60,6 +65,11 @@ impl Address {
             self.observer.appoint(now);
         }
         self.lease = lease.clone();
+        if self.is_recovering() && self.owner.until().is_none() {
+            // Grants for claims that were sent without a probe must not add up to a majority of the new
+            // observers.
+            self.owner.withdraw();
+        }
         // The owners' ranking may have changed, so forget which nodes recently refused or released the
         // address.
         self.owner.clear_backoffs();
@@ -200,26 +210,49 @@ impl Address {
         }
         self.changed = true;
         if !was_holder {
-            let handed_by = self.owner.incoming.take().map(|incoming| incoming.by);
-            // The previous holder released or lost the address, so do not hand it back at once.
-            let previous_holder = handed_by
-                .or(self.holder_state.lapsed())
-                .or(self.holder_state.holder);
-            if let Some(previous_holder) = previous_holder
-                && previous_holder != self.me
-            {
-                self.owner.back_off_from(previous_holder, now);
-            }
-            // Choose a term that is higher than any term that the granting observers have reported.
-            let known_term = self.holder_state.tenure.term;
-            let term = known_term.max(self.owner.seen_term).saturating_add(1);
-            self.holder_state
-                .begin(self.me, term, handed_by, context.environment.unix_ms(), now);
-            // Send the next claim at once. It announces that this node is the new holder.
-            self.owner.next = now;
-            self.releasing = None;
-            self.owner.end_candidacy();
+            self.begin_tenure(context);
         }
+    }
+
+    /// Records that this node has become the holder.
+    fn begin_tenure(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        let handed_by = self.owner.incoming.take().map(|incoming| incoming.by);
+        if handed_by.is_some() {
+            // The previous holder may answer for the address until its lease expires.
+            self.conflicts.pause_until(now + LEASE);
+        }
+        // The previous holder released or lost the address, so do not hand it back at once.
+        let previous_holder = handed_by
+            .or(self.holder_state.lapsed())
+            .or(self.holder_state.holder);
+        if let Some(previous_holder) = previous_holder
+            && previous_holder != self.me
+        {
+            self.owner.back_off_from(previous_holder, now);
+        }
+        // Choose a term that is higher than any term that the granting observers have reported.
+        let known_term = self.holder_state.tenure.term;
+        let term = known_term.max(self.owner.seen_term).saturating_add(1);
+        self.holder_state
+            .begin(self.me, term, handed_by, context.environment.unix_ms(), now);
+        // Send the next claim at once. It announces that this node is the new holder.
+        self.owner.next = now;
+        self.releasing = None;
+        self.owner.end_candidacy();
+    }
+
+    /// Releases the address without a transfer.
+    fn give_up(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        self.owner.lose();
+        self.conflicts.reset();
+        self.broadcast_release(now);
+        self.holder_state
+            .end(Reason::GaveUp, context.environment.unix_ms());
+        self.owner.free_at = now;
+        self.owner.next = now + RETRY_INTERVAL;
+        self.changed = true;
     }
 
     /// Stops claiming the address for a while if `from` is a higher-ranked candidate.

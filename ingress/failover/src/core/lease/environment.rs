@@ -5,11 +5,23 @@ use std::time::Duration;
 
 use crate::core::detector::FailureDetector;
 
+/// The result of asking the local network whether another host uses an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressProbe {
+    Answered,
+    Unanswered,
+    /// The probe could not be sent, or the answers could not be read.
+    Failed,
+}
+
 /// The host state that the leases depend on.
 pub trait Environment {
     /// Whether this node may take the address now: the interface exists and has carrier. `alone` means that
     /// the only other observer is silent. This node must then also confirm that it is still connected.
     fn may_hold(&mut self, index: u32, alone: bool) -> bool;
+    /// Sends an ARP probe or a neighbour solicitation for the address. Returns whether another host has
+    /// answered since the last call.
+    fn probe_address(&mut self, index: u32) -> AddressProbe;
     /// The wall clock, for messages to users. No decision depends on it.
     fn unix_ms(&self) -> u64;
 }

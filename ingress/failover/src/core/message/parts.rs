@@ -264,6 +264,7 @@ impl Part {
                 body.u64(lease.epoch);
                 body.nodes(&lease.owners);
                 body.nodes(&lease.observers);
+                body.nodes(&lease.stale_nodes);
             }
         }
     }
@@ -299,6 +300,7 @@ impl Part {
                 epoch: body.u64()?,
                 owners: body.nodes()?,
                 observers: body.nodes()?,
+                stale_nodes: body.nodes()?,
             }),
             _ => return Some(None),
         };

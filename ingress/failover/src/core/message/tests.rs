@@ -109,14 +109,17 @@ fn any_part() -> impl Strategy<Value = Part> {
         any::<u32>().prop_map(|index| Part::Refuse { index }),
         (any::<u32>(), any::<u64>()).prop_map(|(index, number)| Part::Release { index, number }),
         (any::<u32>(), any_tenure()).prop_map(|(index, tenure)| Part::Holder { index, tenure }),
-        (any::<u32>(), any::<u64>(), nodes(), nodes()).prop_map(|(index, epoch, owners, observers)| {
-            Part::Config(Lease {
-                index,
-                epoch,
-                owners,
-                observers,
-            })
-        }),
+        (any::<u32>(), any::<u64>(), nodes(), nodes(), nodes()).prop_map(
+            |(index, epoch, owners, observers, stale_nodes)| {
+                Part::Config(Lease {
+                    index,
+                    epoch,
+                    owners,
+                    observers,
+                    stale_nodes,
+                })
+            }
+        ),
     ]
 }
 
@@ -219,8 +222,9 @@ fn wire_format_is_stable() {
                 epoch: 2,
                 owners: vec![3],
                 observers: vec![4],
+                stale_nodes: vec![5],
             }),
-            "09 0018 00000001 0000000000000002 0001 00000003 0001 00000004",
+            "09 001e 00000001 0000000000000002 0001 00000003 0001 00000004 0001 00000005",
         ),
     ];
     for (part, expected) in parts {

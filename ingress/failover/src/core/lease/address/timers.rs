@@ -23,6 +23,7 @@ impl Address {
         self.expire(context);
         self.resend_release(context.now);
         self.poll_transfer(context.now);
+        self.poll_conflicts(context);
         if self.owner.until().is_none() {
             self.campaign(context);
             self.deliver_to_self(context);
@@ -75,6 +76,7 @@ impl Address {
         let now = context.now;
         if self.owner.until().is_some_and(|until| until <= now) {
             self.owner.lose();
+            self.conflicts.reset();
             self.owner.free_at = now;
             self.owner.next = now;
             self.holder_state
@@ -152,15 +154,7 @@ impl Address {
                 self.owner.begin_transfer(to, now);
                 self.poll_transfer(now);
             }
-            Decision::GiveUp => {
-                self.owner.lose();
-                self.broadcast_release(now);
-                self.holder_state
-                    .end(Reason::GaveUp, context.environment.unix_ms());
-                self.owner.free_at = now;
-                self.owner.next = now + RETRY_INTERVAL;
-                self.changed = true;
-            }
+            Decision::GiveUp => self.give_up(context),
             Decision::Keep | Decision::Transfer(_) => {
                 // Renew at multiples of `RENEW_INTERVAL`, so that the claims for several addresses share one
                 // datagram.
@@ -179,7 +173,7 @@ impl Address {
             return;
         }
         self.owner.next = now + RETRY_INTERVAL;
-        if context.environment.may_hold(self.lease.index, false) {
+        if !self.awaits_probes() && context.environment.may_hold(self.lease.index, false) {
             self.claim(context, LEASE);
         }
     }

@@ -104,6 +104,7 @@ impl Swarm {
             epoch: 1,
             owners: vec![1, 2, 3],
             observers: (1..=NODES).collect(),
+            stale_nodes: Vec::new(),
         };
         let peer = |(index, probe): (&u32, &Probe)| Peer {
             index: *index,

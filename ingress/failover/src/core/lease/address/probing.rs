@@ -1,0 +1,52 @@
+//! Decides when a node probes whether another host answers for a floating IP, and what follows from the
+//! result. Probes are needed after a recovery of the swarm, because stale nodes may have their own holder.
+
+use std::time::Duration;
+
+use super::Address;
+use crate::core::lease::Context;
+use crate::core::message::Part;
+
+/// How long the probes must be unanswered before a claim. It far exceeds a failover among stale nodes.
+const RECOVERY_WAIT: Duration = Duration::from_secs(2);
+
+impl Address {
+    /// Whether stale nodes may grant the address without this node's observers.
+    pub(super) fn is_recovering(&self) -> bool {
+        !self.lease.stale_nodes.is_empty()
+    }
+
+    /// Returns this address's configuration for each stale node. Only observers send it.
+    pub fn configs_for_stale_nodes(&self) -> Vec<(u32, Part)> {
+        let lease = &self.lease;
+        let is_receiver = |node: &&u32| **node != self.me && lease.observers.contains(&self.me);
+        let receivers = lease.stale_nodes.iter().filter(is_receiver);
+        receivers
+            .map(|node| (*node, Part::Config(lease.clone())))
+            .collect()
+    }
+
+    /// Whether this node must not claim the address yet. A transfer needs no probes, because they would only
+    /// find the node that hands the address over.
+    pub(super) fn awaits_probes(&self) -> bool {
+        self.is_recovering()
+            && self.owner.incoming.is_none()
+            && self.conflicts.unanswered_for() < RECOVERY_WAIT
+    }
+
+    /// Probes the address if necessary, and gives it up if another host answers.
+    pub(super) fn poll_conflicts(&mut self, context: &mut Context<'_>) {
+        let holds = self.owner.until().is_some();
+        let needs_probes = if holds {
+            self.owner.outgoing.is_none() && self.is_recovering()
+        } else {
+            let is_candidate = self.holder_state.holder.is_none() && self.lease.owners.contains(&self.me);
+            is_candidate && self.is_recovering()
+        };
+        if !needs_probes {
+            self.conflicts.reset();
+        } else if self.conflicts.poll(self.lease.index, context) && holds {
+            self.give_up(context);
+        }
+    }
+}

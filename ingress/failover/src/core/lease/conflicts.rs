@@ -1,0 +1,56 @@
+//! Detects other hosts that answer for a floating IP. Leases rule those out only among nodes that ask the
+//! same observers.
+
+use std::time::Duration;
+
+use super::environment::{AddressProbe, Context};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// If a probe is later than this, this node was paused, and its earlier probes no longer count.
+const MAX_DELAY: Duration = Duration::from_millis(500);
+
+/// Probes one address while it is polled.
+#[derive(Debug, Default)]
+pub struct ConflictDetector {
+    /// When the first of the latest consecutive, unanswered probes was sent.
+    since: Option<Duration>,
+    unanswered_for: Duration,
+    next_probe: Duration,
+}
+
+impl ConflictDetector {
+    /// Sends a probe if one is due. Returns whether another host has answered the previous probe.
+    pub fn poll(&mut self, index: u32, context: &mut Context<'_>) -> bool {
+        let now = context.now;
+        if now < self.next_probe {
+            return false;
+        }
+        // The first result of a series is ignored, because it covers the time before the series.
+        let series = self.since.filter(|_| now <= self.next_probe + MAX_DELAY);
+        self.next_probe = now + PROBE_INTERVAL;
+        let result = context.environment.probe_address(index);
+        let since = series
+            .filter(|_| result == AddressProbe::Unanswered)
+            .unwrap_or(now);
+        self.since = (result != AddressProbe::Failed).then_some(since);
+        self.unanswered_for = now.saturating_sub(since);
+        series.is_some() && result == AddressProbe::Answered
+    }
+
+    /// How long the probes have been unanswered.
+    pub fn unanswered_for(&self) -> Duration {
+        self.unanswered_for
+    }
+
+    /// Discards the results so far.
+    pub fn reset(&mut self) {
+        self.since = None;
+        self.unanswered_for = Duration::ZERO;
+    }
+
+    /// Discards the results so far, and sends no probe before `time`.
+    pub fn pause_until(&mut self, time: Duration) {
+        self.reset();
+        self.next_probe = time;
+    }
+}
