@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 /// Ethernet header and ARP packet for IPv4.
-pub const ARP_FRAME_LEN: usize = 42;
+const ARP_FRAME_LEN: usize = 42;
 const BROADCAST: [u8; 6] = [0xff; 6];
 const ZERO_MAC: [u8; 6] = [0; 6];
 /// The EtherType of ARP.
@@ -81,6 +81,27 @@ pub fn address_probe(mac: [u8; 6], address: IpAddr) -> Vec<u8> {
     }
 }
 
+/// Builds a frame that asks `router` for its MAC. It is unicast to the last known MAC, if there is one.
+pub fn router_request(
+    mac: [u8; 6],
+    source: Option<IpAddr>,
+    router: IpAddr,
+    cached_mac: Option<[u8; 6]>,
+) -> Vec<u8> {
+    const SOURCE_MAC_OPTION: [u8; 2] = [1, 1];
+
+    match (source, router) {
+        (Some(IpAddr::V4(source)), IpAddr::V4(router)) => arp_request(mac, source, router, cached_mac).into(),
+        (_, IpAddr::V4(router)) => arp_request(mac, Ipv4Addr::UNSPECIFIED, router, cached_mac).into(),
+        (Some(IpAddr::V6(source)), IpAddr::V6(router)) => {
+            let to = cached_mac.map_or(solicited_node(router), |cached| (cached, router));
+            let message = [&solicitation(router)[..], &SOURCE_MAC_OPTION, &mac].concat();
+            icmpv6_frame((mac, source), to, message)
+        }
+        (_, IpAddr::V6(_)) => address_probe(mac, router),
+    }
+}
+
 /// Builds a neighbour solicitation without options.
 fn solicitation(target: Ipv6Addr) -> Vec<u8> {
     [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets()].concat()
@@ -135,7 +156,7 @@ fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> [[u8; ARP_FRAME_LEN]; 2] {
 }
 
 /// Builds an ARP request for `target`. It is unicast to the last known MAC, or else broadcast.
-pub fn arp_request(
+fn arp_request(
     mac: [u8; 6],
     source: Ipv4Addr,
     target: Ipv4Addr,
@@ -150,7 +171,7 @@ pub fn arp_request(
 }
 
 /// Returns the sender's addresses if the frame is an ARP reply.
-pub fn parse_arp_reply(frame: &[u8]) -> Option<(Ipv4Addr, [u8; 6])> {
+fn parse_arp_reply(frame: &[u8]) -> Option<(Ipv4Addr, [u8; 6])> {
     let frame: &[u8; ARP_FRAME_LEN] = frame.get(..ARP_FRAME_LEN)?.try_into().ok()?;
     let is_reply = frame[12..14] == ETHERTYPE_ARP.to_be_bytes()
         && frame[14..20] == ARP_HEADER_PREFIX
@@ -216,6 +237,19 @@ mod tests {
         assert_eq!(probe[38..54], group.octets());
         assert_eq!(probe[62..], address.octets());
         assert_eq!(checksum(&[&probe[22..], &[0, 24, 0, ICMPV6]].concat()), 0);
+    }
+
+    #[test]
+    fn ipv6_router_is_asked_by_unicast_once_its_mac_is_known() {
+        let [source, router] = ["fe80::2", "fe80::1"].map(|text| text.parse::<Ipv6Addr>().unwrap());
+        let request = |cached| router_request(MAC, Some(source.into()), router.into(), cached);
+        assert_eq!(request(None)[..6], [0x33, 0x33, 0xff, 0, 0, 1]);
+        let unicast = request(Some([4; 6]));
+        assert_eq!(unicast[..6], [4; 6]);
+        assert_eq!(unicast[22..38], source.octets());
+        assert_eq!(unicast[38..54], router.octets());
+        assert_eq!(unicast[78..], [1, 1, 2, 0, 0, 0, 0, 1]);
+        assert_eq!(checksum(&[&unicast[22..], &[0, 32, 0, ICMPV6]].concat()), 0);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! swarm must check whether the router responds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use skep_ebpf_loader::FloatingIpEntry;
@@ -56,10 +56,10 @@ pub struct Interface {
     pub name: String,
     pub mac: [u8; 6],
     pub carrier: bool,
-    /// The node's own address on the interface, the source of ARP requests to the router.
-    pub local_address: Option<Ipv4Addr>,
-    /// The gateway of the default route through this interface.
-    pub router: Option<Ipv4Addr>,
+    /// The node's own address on the interface, the source of requests to the router.
+    pub local_address: Option<IpAddr>,
+    /// The gateway of the default route through this interface. IPv4 is preferred.
+    pub router: Option<IpAddr>,
     /// The floating IP's subnet, if Skep must add a route to that subnet. `None` if one of this node's own
     /// addresses already provides the route.
     pub route: Option<IpNet>,
@@ -181,11 +181,18 @@ fn choose_link<'a>(
 /// Describes `link` as the interface for a floating IP. Returns `None` if the link has no Ethernet address,
 /// because the floating IP could not be announced on it.
 fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interface> {
-    let mut own_v4 = link.subnets.iter().filter_map(|local| match local {
-        IpNet::V4(local) => Some(local.addr()),
-        IpNet::V6(_) => None,
+    let router_v4 = snapshot.routers.get(&link.index).copied().map(IpAddr::V4);
+    let router = router_v4.or(snapshot.routers_v6.get(&link.index).copied().map(IpAddr::V6));
+    let is_v6 = router.is_some_and(|router| router.is_ipv6());
+    let mut own = link
+        .addresses
+        .iter()
+        .copied()
+        .filter(|local| local.is_ipv6() == is_v6);
+    let preferred = own.clone().find(|local| match local {
+        IpAddr::V4(_) => subnet.contains(local),
+        IpAddr::V6(local) => local.is_unicast_link_local(),
     });
-    let in_subnet = own_v4.clone().find(|local| subnet.contains(&IpAddr::V4(*local)));
     let has_route = snapshot
         .links
         .iter()
@@ -197,14 +204,16 @@ fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interfac
         name: link.name.clone(),
         mac: link.mac.as_slice().try_into().ok()?,
         carrier: link.running,
-        local_address: in_subnet.or(own_v4.next()),
-        router: snapshot.routers.get(&link.index).copied(),
+        local_address: preferred.or(own.next()),
+        router,
         route,
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
     use super::*;
 
     fn link(index: u32, name: &str, subnets: &[&str]) -> Link {
@@ -263,8 +272,23 @@ mod tests {
         assert_eq!(problems, [""; 0]);
         assert_eq!(placement.address, IpAddr::from([192, 168, 50, 100]));
         assert_eq!((interface.index, interface.route), (3, None));
-        assert_eq!(interface.local_address, Some(Ipv4Addr::new(192, 168, 50, 1)));
-        assert_eq!(interface.router, Some(Ipv4Addr::new(192, 168, 50, 254)));
+        assert_eq!(interface.local_address, Some(IpAddr::from([192, 168, 50, 1])));
+        assert_eq!(interface.router, Some(IpAddr::from([192, 168, 50, 254])));
+    }
+
+    #[test]
+    fn interface_without_ipv4_router_checks_its_ipv6_router() {
+        let router: Ipv6Addr = "fe80::1".parse().unwrap();
+        let mut snapshot = snapshot();
+        snapshot
+            .links
+            .push(link(5, "eth3", &["2001:db8:1::2/64", "fe80::2/64"]));
+        snapshot.routers_v6.insert(5, router);
+        let items = items("2001:db8:1::7/64", "", &[1, 2]);
+        let (placed, _) = placements(&items, &snapshot, IpAddr::from([10, 0, 0, 1]), 1);
+        let interface = placed[&9].interface.as_ref().unwrap();
+        assert_eq!(interface.router, Some(IpAddr::V6(router)));
+        assert_eq!(interface.local_address, Some("fe80::2".parse().unwrap()));
     }
 
     #[test]

@@ -42,10 +42,7 @@ impl RawSocket {
     }
 
     /// Opens a socket that also receives the ARP replies of all interfaces.
-    ///
-    /// # Errors
-    /// The socket cannot be opened.
-    pub fn receiver() -> Result<Self, RawSocketError> {
+    fn arp_receiver() -> Result<Self, RawSocketError> {
         Self::filtered(ETHERTYPE_ARP, &[(21, REPLY)])
     }
 
@@ -96,7 +93,7 @@ impl RawSocket {
     ///
     /// # Errors
     /// The socket reports an error.
-    pub fn receive(&self, buffer: &mut [u8]) -> Result<Option<(usize, u32)>, RawSocketError> {
+    fn receive(&self, buffer: &mut [u8]) -> Result<Option<(usize, u32)>, RawSocketError> {
         match recvfrom::<LinkAddr>(self.0.as_raw_fd(), buffer) {
             Ok((length, from)) => {
                 let interface = from.and_then(|from| u32::try_from(from.ifindex()).ok());
@@ -137,7 +134,7 @@ impl NeighbourSockets {
         };
         let socket = match slot.take() {
             Some(socket) => socket,
-            None if target.is_ipv4() => RawSocket::receiver()?,
+            None if target.is_ipv4() => RawSocket::arp_receiver()?,
             None => RawSocket::advertisement_receiver()?,
         };
         slot.insert(socket).send(device, frame)

@@ -6,7 +6,7 @@
 //! delay the takeover.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,19 +15,19 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::floating_ip::LocalFloatingIps;
-use crate::floating_ip::core::announce::{ARP_FRAME_LEN, arp_request, parse_arp_reply};
+use crate::floating_ip::core::announce::router_request;
 use crate::floating_ip::core::placement::Interface;
-use crate::floating_ip::io::raw_socket::{RawSocket, RawSocketError};
+use crate::floating_ip::io::raw_socket::{NeighbourSockets, RawSocketError};
 
-/// The time of each router's last ARP reply, by interface index and router address.
-pub type LastReplies = BTreeMap<(u32, Ipv4Addr), Instant>;
+/// The time of each router's last reply, by interface index and router address.
+pub type LastReplies = BTreeMap<(u32, IpAddr), Instant>;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which replies are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this long without a reply, the router's MAC may have changed, so requests are broadcast again.
 const MAC_CACHE_TTL: Duration = Duration::from_secs(1);
-/// Delay before the socket is reopened after an error.
+/// Delay before the sockets are reopened after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
@@ -48,7 +48,7 @@ pub async fn run(
     }
 }
 
-fn routers_to_check(local_floating_ips: &LocalFloatingIps) -> impl Iterator<Item = (&Interface, Ipv4Addr)> {
+fn routers_to_check(local_floating_ips: &LocalFloatingIps) -> impl Iterator<Item = (&Interface, IpAddr)> {
     let placements = local_floating_ips
         .placements
         .values()
@@ -58,13 +58,13 @@ fn routers_to_check(local_floating_ips: &LocalFloatingIps) -> impl Iterator<Item
         .filter_map(|interface| Some((interface, interface.router?)))
 }
 
-/// Sends ARP requests for as long as there is a router to check.
+/// Sends requests for as long as there is a router to check.
 async fn check_routers(
     local_floating_ips: &mut watch::Receiver<Arc<LocalFloatingIps>>,
     replies: &watch::Sender<Arc<LastReplies>>,
 ) -> Result<(), RawSocketError> {
-    let socket = RawSocket::receiver()?;
-    let mut macs: BTreeMap<(u32, Ipv4Addr), [u8; 6]> = BTreeMap::new();
+    let mut sockets = NeighbourSockets::default();
+    let mut macs: BTreeMap<(u32, IpAddr), [u8; 6]> = BTreeMap::new();
     let mut tick = interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut next = Instant::now();
@@ -74,56 +74,54 @@ async fn check_routers(
         if routers_to_check(&local_floating_ips).next().is_none() {
             return Ok(());
         }
-        receive_replies(&socket, &local_floating_ips, replies, &mut macs)?;
+        receive_replies(&sockets, &local_floating_ips, replies, &mut macs)?;
         if next <= now {
             next = now + REQUEST_INTERVAL;
             expire_macs(&mut macs, &replies.borrow());
-            send_requests(&socket, &local_floating_ips, &macs);
+            send_requests(&mut sockets, &local_floating_ips, &macs)?;
         }
     }
 }
 
 fn send_requests(
-    socket: &RawSocket,
+    sockets: &mut NeighbourSockets,
     local_floating_ips: &LocalFloatingIps,
-    macs: &BTreeMap<(u32, Ipv4Addr), [u8; 6]>,
-) {
+    macs: &BTreeMap<(u32, IpAddr), [u8; 6]>,
+) -> Result<(), RawSocketError> {
     for (interface, router) in routers_to_check(local_floating_ips) {
         let Some(device) = local_floating_ips.devices.get(&interface.index) else {
             continue;
         };
         let mac = macs.get(&(interface.index, router)).copied();
-        let source = interface.local_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
-        let frame = arp_request(interface.mac, source, router, mac);
-        if let Err(error) = socket.send(device, &frame) {
-            tracing::debug!(error = %chain(&error), %router, "cannot send an ARP request to the router");
+        let frame = router_request(interface.mac, interface.local_address, router, mac);
+        match sockets.send(device, router, &frame) {
+            Err(error @ RawSocketError::Send { .. }) => {
+                tracing::debug!(error = %chain(&error), %router, "cannot send a request to the router");
+            }
+            result => result?,
         }
     }
+    Ok(())
 }
 
 fn receive_replies(
-    socket: &RawSocket,
+    sockets: &NeighbourSockets,
     local_floating_ips: &LocalFloatingIps,
     replies: &watch::Sender<Arc<LastReplies>>,
-    macs: &mut BTreeMap<(u32, Ipv4Addr), [u8; 6]>,
+    macs: &mut BTreeMap<(u32, IpAddr), [u8; 6]>,
 ) -> Result<(), RawSocketError> {
-    let mut buffer = [0; ARP_FRAME_LEN];
-    while let Some((length, ifindex)) = socket.receive(&mut buffer)? {
-        let Some((address, mac)) = parse_arp_reply(&buffer[..length]) else {
-            continue;
-        };
-        if routers_to_check(local_floating_ips)
-            .any(|(interface, router)| interface.index == ifindex && router == address)
-        {
-            macs.insert((ifindex, address), mac);
+    for reply in sockets.replies()? {
+        let key = (reply.ifindex, reply.address);
+        if routers_to_check(local_floating_ips).any(|(interface, router)| (interface.index, router) == key) {
+            macs.insert(key, reply.mac);
             replies.send_modify(|replies| {
-                Arc::make_mut(replies).insert((ifindex, address), Instant::now());
+                Arc::make_mut(replies).insert(key, Instant::now());
             });
         }
     }
     Ok(())
 }
 
-fn expire_macs(macs: &mut BTreeMap<(u32, Ipv4Addr), [u8; 6]>, replies: &LastReplies) {
+fn expire_macs(macs: &mut BTreeMap<(u32, IpAddr), [u8; 6]>, replies: &LastReplies) {
     macs.retain(|router, _| replies.get(router).is_some_and(|at| at.elapsed() < MAC_CACHE_TTL));
 }

@@ -94,6 +94,7 @@ pub struct Snapshot {
     pub default_routes_v6: BTreeSet<u32>,
     /// The router of each interface's default route, by interface index.
     pub routers: BTreeMap<u32, Ipv4Addr>,
+    pub routers_v6: BTreeMap<u32, Ipv6Addr>,
     /// The names of the interfaces that are bridges.
     pub bridges: BTreeSet<String>,
     /// The routes that Skep added to the main table, by destination.

@@ -1,7 +1,7 @@
 //! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes floating
 //! IPs from the node's own addresses. `core/interfaces.rs` uses the results.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::AddressFamily;
@@ -86,6 +86,9 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
     if header.destination_prefix_length == 0 && header.kind == RouteType::Unicast {
         let interfaces = read_hops(route).into_iter().map(|(interface, _)| interface);
         snapshot.default_routes_v6.extend(interfaces);
+        for (interface, router) in read_routers_v6(route) {
+            snapshot.routers_v6.entry(interface).or_insert(router);
+        }
     }
     if header.table == libc::RT_TABLE_MAIN && header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL) {
         let destinations = route.attributes.iter().filter_map(|attribute| match attribute {
@@ -94,6 +97,30 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
         });
         snapshot.own_routes_v6.extend(destinations);
     }
+}
+
+/// Returns the routers of an IPv6 route, each with its interface index.
+fn read_routers_v6(route: &RouteMessage) -> Vec<(u32, Ipv6Addr)> {
+    let read = |interface: u32, attributes: &[RouteAttribute]| {
+        attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Gateway(RouteAddress::Inet6(address)) => Some((interface, *address)),
+            _ => None,
+        })
+    };
+    let mut routers = Vec::new();
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Oif(index) => routers.extend(read(*index, &route.attributes)),
+            RouteAttribute::MultiPath(hops) => {
+                routers.extend(
+                    hops.iter()
+                        .filter_map(|hop| read(hop.interface_index, &hop.attributes)),
+                );
+            }
+            _ => {}
+        }
+    }
+    routers
 }
 
 /// Returns the next hops of a route, each as an interface index and an optional IPv4 router.
