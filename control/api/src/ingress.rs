@@ -30,6 +30,9 @@ use crate::response::{
 };
 use crate::swarm::set_label;
 
+const SPLIT_BRAIN_WARNING: &str =
+    "if the network between live nodes breaks, several may hold this address (split brain)";
+
 pub fn list(api: &Api) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let state = manager.state().borrow().clone();
@@ -41,6 +44,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
         address,
         interface,
         constraints,
+        allow_minority,
         force,
     } = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
@@ -51,6 +55,7 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
             address,
             interface,
             constraints,
+            allow_minority,
         },
     };
     let state = manager.state().borrow().clone();
@@ -61,6 +66,9 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
         && let Some(address) = validated_address(&state, &create)
     {
         warnings.extend(refuse_if_used(api, address, &create.spec.interface).await?);
+    }
+    if allow_minority {
+        warnings.push(SPLIT_BRAIN_WARNING.to_string());
     }
     let applied = manager.propose(Change::CreateFloatingIp(create)).await?;
     let address = applied.address.map(|address| address.to_string());

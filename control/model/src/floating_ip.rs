@@ -22,6 +22,9 @@ pub struct FloatingIpSpec {
     /// The placement constraints that every owner must meet.
     #[prost(string, repeated, tag = "3")]
     pub constraints: Vec<String>,
+    /// Whether a node may hold the address without a majority of the observers.
+    #[prost(bool, tag = "4")]
+    pub allow_minority: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

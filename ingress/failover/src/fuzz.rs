@@ -109,6 +109,10 @@ impl Environment for Host {
         true
     }
 
+    fn allows_minority(&self, _: u32) -> bool {
+        true
+    }
+
     fn probe_address(&mut self, _: u32) -> AddressProbe {
         AddressProbe::Unanswered
     }

@@ -5,6 +5,7 @@ mod chaos;
 mod failure_detection;
 mod keys;
 mod leases;
+mod minority;
 mod recovery;
 mod sim;
 

@@ -13,6 +13,7 @@ mod failure_detection;
 mod fixture;
 mod handover;
 mod isolated_node;
+mod minority;
 mod modes;
 mod quorum_loss;
 mod scaling;
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
         failover::TESTS,
         scaling::BEGIN,
         quorum_loss::TESTS,
+        minority::TESTS,
     ]
     .concat();
     let code = suite::all([

@@ -42,6 +42,10 @@ pub enum FloatingIpCommand {
         /// repeated
         #[arg(long, value_name = "CONSTRAINT")]
         nodes: Vec<String>,
+        /// Let a node that has lost the majority of the swarm take the address if no other host answers for
+        /// it. Risks a split brain
+        #[arg(long)]
+        allow_minority: bool,
         /// Add the address even if another host answers for it
         #[arg(short, long)]
         force: bool,
@@ -79,12 +83,14 @@ pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
             address,
             interface,
             nodes,
+            allow_minority,
             force,
         } => {
             let request = AddFloatingIpRequest {
                 address,
                 interface: interface.unwrap_or_default(),
                 constraints: nodes,
+                allow_minority,
                 force,
             };
             add(&request).await
@@ -272,6 +278,7 @@ mod tests {
             address,
             interface,
             nodes,
+            allow_minority: false,
             force: false,
         } = parse(add).unwrap()
         else {

@@ -139,11 +139,15 @@ pub fn floating_ips(addresses: &[FloatingIpInfo]) -> String {
             text_or(Some(&row.interface), "-"),
             join_or(&row.constraints, "all"),
             join_or(&row.services, "all"),
+            if row.allow_minority { "allowed" } else { "no" }.to_string(),
             join_or(&row.owners, "nobody"),
         ]
     });
-    render_table(&["ADDRESS", "INTERFACE", "NODES", "SERVICES", "OWNERS"], rows)
-        .unwrap_or_else(|| NO_ADDRESS.to_string())
+    render_table(
+        &["ADDRESS", "INTERFACE", "NODES", "SERVICES", "MINORITY", "OWNERS"],
+        rows,
+    )
+    .unwrap_or_else(|| NO_ADDRESS.to_string())
 }
 
 /// Who may connect to published ports.
@@ -295,7 +299,7 @@ mod tests {
             .lines()
             .map(words)
             .collect();
-        assert_eq!(lines[1], "192.0.2.9/24 eth1 node.role==worker all n1");
+        assert_eq!(lines[1], "192.0.2.9/24 eth1 node.role==worker all no n1");
         assert!(floating_ip_statuses(&[]).starts_with("no floating IP"));
     }
 

@@ -45,7 +45,7 @@ async fn creates_and_removes_floating_ip() {
     let listed = server.get(&format!("/v1.41{ADDRESSES}")).await;
     let expected_fields = json!({
         "id": created["id"], "address": "192.0.2.100/24", "interface": "eth1", "constraints": ["node.role==manager"],
-        "index": 1, "epoch": 1, "owners": ["one"], "observers": ["one"], "moved_to": "", "services": [],
+        "allow_minority": false, "index": 1, "epoch": 1, "owners": ["one"], "observers": ["one"], "moved_to": "", "services": [],
         "created_at": listed[0]["created_at"], "updated_at": listed[0]["updated_at"],
     });
     assert_eq!(listed, json!([expected_fields]));
@@ -91,7 +91,7 @@ async fn invalid_floating_ips_are_refused() {
         (long, 400, format!("{invalid}'an-interface-with-a-name' cannot be the name of an interface")),
         (constraint, 400, format!("{invalid}invalid constraint 'zone=a': constraint expected one operator from ==, !=")),
         (json!({}), 400, "invalid JSON: missing field `address` at line 1 column 2".to_string()),
-        (json!({"address": "192.0.2.101/24", "nodes": []}), 400, "invalid JSON: unknown field `nodes`, expected one of `address`, `interface`, `constraints`, `force` at line 1 column 35".to_string()),
+        (json!({"address": "192.0.2.101/24", "nodes": []}), 400, "invalid JSON: unknown field `nodes`, expected one of `address`, `interface`, `constraints`, `allow_minority`, `force` at line 1 column 35".to_string()),
     ];
     for (body, status, text) in cases {
         let (got, response) = server.call("POST", ADDRESSES, Some(body.clone())).await;

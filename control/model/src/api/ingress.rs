@@ -77,6 +77,7 @@ pub struct FloatingIpInfo {
     pub address: String,
     pub interface: String,
     pub constraints: Vec<String>,
+    pub allow_minority: bool,
     pub index: u32,
     pub epoch: u64,
     /// The nodes that may hold the address, in order of preference.
@@ -100,6 +101,9 @@ pub struct AddFloatingIpRequest {
     pub interface: String,
     #[serde(default)]
     pub constraints: Vec<String>,
+    /// Whether a node may hold the address without a majority of the observers.
+    #[serde(default)]
+    pub allow_minority: bool,
     /// Whether to add the address without probing whether another host uses it.
     #[serde(default)]
     pub force: bool,

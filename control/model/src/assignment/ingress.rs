@@ -118,4 +118,7 @@ pub struct FloatingIpAssignment {
     /// See [`crate::FloatingIp::stale_nodes`].
     #[prost(uint32, repeated, tag = "10")]
     pub stale_nodes: Vec<u32>,
+    /// Whether a node may hold the address without a majority of the observers.
+    #[prost(bool, tag = "11")]
+    pub allow_minority: bool,
 }

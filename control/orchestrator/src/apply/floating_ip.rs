@@ -76,6 +76,14 @@ fn validate_address(state: &ClusterState, spec: &FloatingIpSpec) -> Result<IpNet
             "{address} is in {subnet}, a subnet of network {name}: clients could not reach it"
         )));
     }
+    if spec.allow_minority
+        && let Some(node) = floating_ip::node_with_hook(state, spec)
+    {
+        return Err(invalid(format!(
+            "{address} cannot have --allow-minority: node {} has a floating IP hook, and in a cloud no probe shows whether another node holds the address",
+            node_name(node)
+        )));
+    }
     Ok(net)
 }
 

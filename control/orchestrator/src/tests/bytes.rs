@@ -80,6 +80,7 @@ fn floating_ip_bytes() {
         address: "192.168.50.100/24".into(),
         interface: "eth1".into(),
         constraints: vec!["node.id==n1".into()],
+        allow_minority: false,
     };
     world.apply(Change::CreateFloatingIp(CreateFloatingIp {
         id: id().into(),

@@ -100,6 +100,28 @@ fn no_observer_is_added_while_most_are_unreachable() {
     assert_ne!(observers(&world), before);
 }
 
+#[test]
+fn an_address_that_a_hook_may_move_needs_a_majority() {
+    let mut world = swarm(1, 0);
+    let mut cloud = node("cloud");
+    cloud.description.as_mut().unwrap().provider = Some(ProviderReport::default());
+    world.apply(Change::CreateNode(CreateNode { node: cloud }));
+    let mut create = |constraint: &str| {
+        world.apply(Change::CreateFloatingIp(CreateFloatingIp {
+            id: "a00".into(),
+            spec: FloatingIpSpec {
+                address: "192.168.50.100/24".to_string(),
+                constraints: vec![constraint.to_string()],
+                allow_minority: true,
+                ..Default::default()
+            },
+        }))
+    };
+    let rejection = create("node.role==worker").rejection.unwrap();
+    assert!(rejection.message.contains("node cloud has a floating IP hook"));
+    assert_eq!(create("node.hostname==n00").rejection, None);
+}
+
 /// Applies `--force-new-cluster` on m1, which has the index 1. The index of n00 is 2.
 fn recover(world: &mut World) {
     let applied = world.apply(Change::ForceNewCluster(ForceNewCluster {

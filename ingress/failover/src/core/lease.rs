@@ -28,6 +28,9 @@
 //! use the old observers, the new ones keep sending them the configuration. An owner then claims the address
 //! only if no host answers for it, and the holder gives it up as soon as one does.
 //!
+//! If the user allows a **minority** to hold an address, an owner that has lost the majority takes it without
+//! grants, under the same two conditions. It keeps claiming, and yields to any holder that has a majority.
+//!
 //! - [`granting`] records which node an observer has granted an address to.
 //! - [`claiming`] claims an address and hands it over, on a node that may hold it.
 //! - [`holder_state`] tracks the current holder, on every node.

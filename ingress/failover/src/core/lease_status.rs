@@ -13,6 +13,8 @@ pub enum Reason {
     LeaseEnded(u32),
     HandedOver(u32),
     GaveUp(u32),
+    /// The holder has no grants from a majority. The reason changes when it gets them.
+    NoMajority,
 }
 
 impl Reason {
@@ -24,6 +26,7 @@ impl Reason {
             Self::LeaseEnded(node) => format!("lease of {} ended", name(node)),
             Self::HandedOver(node) => format!("handed over by {}", name(node)),
             Self::GaveUp(node) => format!("{} gave up", name(node)),
+            Self::NoMajority => "taken without a majority".to_string(),
         }
     }
 }

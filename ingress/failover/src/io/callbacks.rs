@@ -17,8 +17,13 @@ pub trait Sink: Send + 'static {
     fn lease(&mut self, index: u32, status: &LeaseStatus, own_until_ns: Option<u64>);
 
     /// Whether this node may take the address now: the interface exists and has carrier. With `alone`, the
-    /// node must also confirm that it is still connected, because the only other observer is silent.
+    /// node must also confirm that it is still connected, because it would have no majority.
     fn may_hold(&mut self, index: u32, alone: bool) -> bool;
+
+    /// Whether the user allows a node to hold the address without a majority.
+    fn allows_minority(&self, _index: u32) -> bool {
+        false
+    }
 
     /// Sends an ARP probe or a neighbour solicitation for the address. Returns whether another host has
     /// answered since the last call.

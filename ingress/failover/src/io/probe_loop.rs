@@ -71,6 +71,10 @@ impl Environment for SinkEnvironment {
         self.0.may_hold(index, alone)
     }
 
+    fn allows_minority(&self, index: u32) -> bool {
+        self.0.allows_minority(index)
+    }
+
     fn probe_address(&mut self, index: u32) -> AddressProbe {
         self.0.probe_address(index)
     }

@@ -69,6 +69,7 @@ pub enum State {
 struct SimEnvironment {
     able: bool,
     connected: bool,
+    allows_minority: bool,
     /// Whether another node would answer an ARP probe now, and whether one answered the last probe.
     sees_holder: bool,
     was_answered: bool,
@@ -78,6 +79,10 @@ struct SimEnvironment {
 impl Environment for SimEnvironment {
     fn may_hold(&mut self, _: u32, alone: bool) -> bool {
         self.able && (self.connected || !alone)
+    }
+
+    fn allows_minority(&self, _: u32) -> bool {
+        self.allows_minority
     }
 
     fn probe_address(&mut self, _: u32) -> AddressProbe {
@@ -144,6 +149,8 @@ pub struct Sim {
     /// The range of a machine's scheduling delay: how late it wakes up, in microseconds.
     pub late: (u64, u64),
     pub lease: Lease,
+    /// The address's option `--allow-minority`.
+    pub allows_minority: bool,
     /// Whether two holders are allowed, as in a partition with only two observers.
     pub allow_two_holders: bool,
     /// Each change of the holders, with its time.
@@ -177,6 +184,7 @@ impl Sim {
                 observers: observers.to_vec(),
                 stale_nodes: Vec::new(),
             },
+            allows_minority: false,
             allow_two_holders: false,
             history: Vec::new(),
             marked_ever: BTreeSet::new(),
@@ -376,6 +384,7 @@ impl Sim {
             }
             let is_cut = |other: u32| self.cuts_arp && self.cut.contains(&(other, index));
             machine.environment.sees_holder = holders.iter().any(|&other| other != index && !is_cut(other));
+            machine.environment.allows_minority = self.allows_minority;
             let local = machine.local(now);
             machine.environment.unix_ms = now.as_millis() as u64;
             if !std::mem::replace(&mut machine.is_config_applied, true) {
@@ -448,7 +457,8 @@ impl Sim {
         let is_valid = match holders[..] {
             [] | [_] => true,
             [one, other] => self.allow_two_holders || hands_over(one, other) || hands_over(other, one),
-            _ => false,
+            // A minority's holder may overlap with a handover in the majority.
+            _ => self.allow_two_holders && self.allows_minority,
         };
         assert!(
             is_valid,

@@ -88,6 +88,7 @@ mod tests {
                 interface: Some(interface),
                 is_two_node: false,
                 has_hook: false,
+                allows_minority: false,
                 unconfirmed: BTreeSet::new(),
             };
             (u32::from(n), placement)

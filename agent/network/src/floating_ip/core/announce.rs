@@ -34,6 +34,8 @@ const INITIAL_SCHEDULE: [Duration; 5] = [
     Duration::from_millis(300),
     Duration::from_millis(1000),
 ];
+/// The number of the first announcement after the initial ones.
+pub const FIRST_REPEAT: usize = INITIAL_SCHEDULE.len();
 /// The interval between later announcements. These reach switches and hosts that were down during the first
 /// ones.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(4);

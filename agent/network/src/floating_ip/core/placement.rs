@@ -30,6 +30,9 @@ pub struct Placement {
     pub is_two_node: bool,
     /// Whether a cloud provider's hook moves the address.
     pub has_hook: bool,
+    /// Whether this node may hold the address without a majority. A hook turns the option off, even if it was
+    /// configured later.
+    pub allows_minority: bool,
     /// The candidate nodes that move this address through a cloud provider (`--floating-ip-hook`), but have
     /// not yet confirmed that the provider routes it to them.
     pub unconfirmed: BTreeSet<u32>,
@@ -95,6 +98,7 @@ pub fn placements(
             interface,
             is_two_node: assignment.observers.len() <= MAX_OBSERVERS_WITHOUT_MAJORITY,
             has_hook: !assignment.provider.is_empty(),
+            allows_minority: assignment.allow_minority && assignment.provider.is_empty(),
             unconfirmed: unconfirmed.map(|(node, _)| *node).collect(),
         };
         by_index.insert(assignment.index, placement);

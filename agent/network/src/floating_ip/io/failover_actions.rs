@@ -1,6 +1,6 @@
 //! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and
 //! sends ARP. Also decides whether this node may become the active node of an address. For that, the
-//! interface needs a carrier. In a two-node swarm, the router must also have responded recently.
+//! interface needs a carrier. Without a majority, the router must also have responded recently.
 //!
 //! This code runs on the probe thread, so it must never block. Each map update is one system call, and the
 //! raw socket drops packets that it cannot send. Errors are queued for the log of `address_reconciler.rs`,
@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::floating_ip::LocalFloatingIps;
-use crate::floating_ip::core::announce::{announcement_delay, announcements};
+use crate::floating_ip::core::announce::{FIRST_REPEAT, announcement_delay, announcements};
 use crate::floating_ip::core::placement::Interface;
 use crate::floating_ip::io::address_probe::AddressProber;
 use crate::floating_ip::io::provider::{Lease, Leases};
@@ -108,6 +108,14 @@ impl Sink for NodeSink {
             .announced
             .entry(index)
             .or_insert(AnnounceProgress { since: now, count: 0 });
+        if placement.allows_minority && announcement_delay(progress.count).is_none() {
+            // Keep announcing, because neighbours may have learned the MAC of a minority's node, which then
+            // yields without this node's knowledge.
+            *progress = AnnounceProgress {
+                since: now,
+                count: FIRST_REPEAT,
+            };
+        }
         let previous_count = progress.count;
         // If several announcements are due, only one is sent.
         while announcement_delay(progress.count).is_some_and(|after| progress.since + after <= now) {
@@ -133,6 +141,12 @@ impl Sink for NodeSink {
         let replies = self.routers.borrow();
         let last_reply = replies.get(&(interface.index, router));
         last_reply.is_some_and(|at| at.elapsed() < ROUTER_TIMEOUT)
+    }
+
+    fn allows_minority(&self, index: u32) -> bool {
+        let local_floating_ips = self.local_floating_ips.borrow();
+        let placement = local_floating_ips.placements.get(&index);
+        placement.is_some_and(|placement| placement.allows_minority)
     }
 
     fn probe_address(&mut self, index: u32) -> AddressProbe {

@@ -1,5 +1,5 @@
-//! Regularly checks whether the router behind an interface responds. When the nodes of a two-node swarm lose
-//! contact, this check shows each node whether its own link has failed. `failover_actions.rs` sets how long
+//! Regularly checks whether the router behind an interface responds. When a node would hold an address
+//! without a majority, this check shows whether its own link has failed. `failover_actions.rs` sets how long
 //! the router may be silent.
 //!
 //! The check runs continuously while an address depends on it. Starting it only after contact is lost would
@@ -52,7 +52,7 @@ fn routers_to_check(local_floating_ips: &LocalFloatingIps) -> impl Iterator<Item
     let placements = local_floating_ips
         .placements
         .values()
-        .filter(|placement| placement.is_two_node);
+        .filter(|placement| placement.is_two_node || placement.allows_minority);
     placements
         .filter_map(|placement| placement.interface.as_ref())
         .filter_map(|interface| Some((interface, interface.router?)))

@@ -19,6 +19,7 @@ pub fn addresses(state: &ClusterState) -> Vec<FloatingIpInfo> {
         address: a.spec.address.clone(),
         interface: a.spec.interface.clone(),
         constraints: a.spec.constraints.clone(),
+        allow_minority: a.spec.allow_minority,
         index: a.index,
         epoch: a.epoch,
         owners: names(&a.owners),

@@ -322,6 +322,7 @@ fn change(world: &World, event: &Event) -> Option<Change> {
                 address: format!("{}/24", floating_ip(*number)),
                 interface: String::new(),
                 constraints: only.iter().map(|node| format!("node.id=={node}")).collect(),
+                allow_minority: false,
             },
         }),
         Event::RemoveFloatingIp(number) => Change::RemoveFloatingIp(RemoveFloatingIp {

@@ -33,6 +33,9 @@ pub struct Address {
     owner: Owner,
     holder_state: HolderState,
     conflicts: ConflictDetector,
+    /// Whether this run of the agent has seen a holder with a majority. Until then, the configuration may
+    /// come from an old cache.
+    has_seen_majority: bool,
     /// A release to resend: the claim's number, the remaining repeats, and the time of the next one.
     releasing: Option<(u64, u8, Duration)>,
     pub outbox: Vec<(u32, Part)>,
@@ -49,6 +52,7 @@ impl Address {
             owner: Owner::new(now + LEASE),
             holder_state: HolderState::new(now),
             conflicts: ConflictDetector::default(),
+            has_seen_majority: false,
             releasing: None,
             outbox: Vec::new(),
             changed: true,
@@ -188,6 +192,10 @@ impl Address {
                 let Some(to) = to.filter(|_| !holds && self.owner.incoming.is_none()) else {
                     return;
                 };
+                if response.holder == Some(to) {
+                    // The address has a holder, even if that node's answers do not arrive here.
+                    self.conflicts.reset();
+                }
                 let is_better = is_better(&self.lease, to, self.me);
                 if response.holder == Some(to) || (is_better && self.owner.defers(now)) {
                     self.suspend_campaign(now + left, now);
@@ -205,9 +213,16 @@ impl Address {
             return;
         }
         let was_holder = self.owner.until().is_some();
-        if !self.owner.record_grant(from, number, &self.lease, self.me, now) {
+        let is_extended = self.owner.record_grant(from, number, &self.lease, self.me, now);
+        if self.holds_without_majority() && self.owner.has_majority(&self.lease, self.me, now) {
+            let tenure = &mut self.holder_state.tenure;
+            tenure.reason = tenure.previous.map_or(Reason::FirstHolder, Reason::LeaseEnded);
+            self.changed = true;
+        }
+        if !is_extended {
             return;
         }
+        self.has_seen_majority = true;
         self.changed = true;
         if !was_holder {
             self.begin_tenure(context);
@@ -277,12 +292,17 @@ impl Address {
 
     /// Handles another node's announcement that it holds the address.
     fn on_holder(&mut self, from: u32, tenure: &Tenure, now: Duration) {
+        let has_majority = tenure.reason != Reason::NoMajority;
+        self.has_seen_majority |= has_majority;
         if self.owner.until().is_some() {
             let is_transferee = self.has_handed_to(from);
-            let yields = if self.lease.observers.len() == 2 {
-                is_better(&self.lease, from, self.me)
-            } else {
-                tenure.term > self.holder_state.tenure.term
+            let yields = match (self.holds_without_majority(), has_majority) {
+                (true, true) => true,
+                (false, false) => false,
+                (false, true) if self.lease.observers.len() != 2 => {
+                    tenure.term > self.holder_state.tenure.term
+                }
+                _ => is_better(&self.lease, from, self.me),
             };
             if !is_transferee && !yields {
                 if tenure.term >= self.holder_state.tenure.term {

@@ -145,6 +145,16 @@ impl Owner {
         longer
     }
 
+    /// Whether this node has unexpired grants from a majority.
+    pub fn has_majority(&self, lease: &Lease, me: u32, now: Duration) -> bool {
+        self.majority_until(lease, me).is_some_and(|until| now < until)
+    }
+
+    /// Starts or extends this node's lease, although no majority has granted it.
+    pub fn extend_without_majority(&mut self, now: Duration) {
+        self.until = Some(now + LEASE - MARGIN);
+    }
+
     /// The time until which this node has grants from a majority.
     fn majority_until(&self, lease: &Lease, me: u32) -> Option<Duration> {
         let observers = &lease.observers;

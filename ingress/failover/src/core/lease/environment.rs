@@ -17,8 +17,10 @@ pub enum AddressProbe {
 /// The host state that the leases depend on.
 pub trait Environment {
     /// Whether this node may take the address now: the interface exists and has carrier. `alone` means that
-    /// the only other observer is silent. This node must then also confirm that it is still connected.
+    /// it would have no majority. This node must then also confirm that it is still connected.
     fn may_hold(&mut self, index: u32, alone: bool) -> bool;
+    /// Whether the user allows a node to hold the address without a majority.
+    fn allows_minority(&self, index: u32) -> bool;
     /// Sends an ARP probe or a neighbour solicitation for the address. Returns whether another host has
     /// answered since the last call.
     fn probe_address(&mut self, index: u32) -> AddressProbe;

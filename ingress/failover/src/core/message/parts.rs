@@ -129,6 +129,7 @@ impl Writer {
             Reason::LeaseEnded(node) => (2, Some(node)),
             Reason::HandedOver(node) => (3, Some(node)),
             Reason::GaveUp(node) => (4, Some(node)),
+            Reason::NoMajority => (5, None),
         };
         self.u64(tenure.term);
         self.u64(tenure.since_unix_ms);
@@ -190,6 +191,7 @@ impl Reader<'_> {
             (2, Some(node)) => Reason::LeaseEnded(node),
             (3, Some(node)) => Reason::HandedOver(node),
             (4, Some(node)) => Reason::GaveUp(node),
+            (5, None) => Reason::NoMajority,
             _ => return None,
         };
         Some(Tenure {

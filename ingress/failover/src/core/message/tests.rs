@@ -33,6 +33,7 @@ fn any_tenure() -> impl Strategy<Value = Tenure> {
     let reason = prop_oneof![
         Just(Reason::Nobody),
         Just(Reason::FirstHolder),
+        Just(Reason::NoMajority),
         any::<u32>().prop_map(Reason::LeaseEnded),
         any::<u32>().prop_map(Reason::HandedOver),
         any::<u32>().prop_map(Reason::GaveUp),

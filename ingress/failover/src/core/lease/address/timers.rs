@@ -27,6 +27,7 @@ impl Address {
         if self.owner.until().is_none() {
             self.campaign(context);
             self.deliver_to_self(context);
+            self.take_without_majority(context);
         }
         // Check again, because this node's vote on its own claim may just have completed the majority. A new
         // holder announces itself at once.
@@ -140,7 +141,16 @@ impl Address {
         let index = self.lease.index;
         let is_owner = self.lease.owners.contains(&self.me);
         let must_leave = self.stopping || !is_owner || !context.environment.may_hold(index, false);
-        let decision = if self.owner.is_announced {
+        let decision = if self.holds_without_majority() {
+            // A transfer is impossible, because the receiving node would need a majority.
+            if must_leave || !self.may_hold_without_majority(context) {
+                Decision::GiveUp
+            } else {
+                self.owner.extend_without_majority(now);
+                self.changed = true;
+                Decision::Keep
+            }
+        } else if self.owner.is_announced {
             self.owner
                 .decision(&self.lease, self.me, must_leave, context.detector, now)
         } else {

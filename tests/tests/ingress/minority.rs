@@ -1,0 +1,83 @@
+//! Tests `--allow-minority` with an IPv4 and an IPv6 address. A node without a majority must take them only
+//! if no other node answers for them.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use skep_tests::suite::{Test, slow};
+use skep_tests::until;
+
+use super::DEFAULT_TIMEOUT;
+use super::fixture::{ADDRESS, Fixture, entry};
+
+pub const TESTS: &[Test<Fixture>] = &[slow(
+    "minority_takes_only_unanswered_addresses",
+    minority_takes_only_unanswered_addresses,
+)];
+
+const ADDRESSES: [(&str, u8); 2] = [("192.168.50.140", 24), ("2001:db8:50::140", 64)];
+const NO_MAJORITY: &str = "taken without a majority";
+/// Longer than the wait of both owners.
+const WAIT: Duration = Duration::from_secs(7);
+
+fn minority_takes_only_unanswered_addresses(fixture: &Fixture) -> Result<()> {
+    for (address, prefix) in ADDRESSES {
+        let cidr = format!("{address}/{prefix}");
+        let options = ["--allow-minority", "--nodes", "node.role==worker"];
+        fixture
+            .leader()?
+            .skep(&[&["floating-ip", "add", cidr.as_str()][..], &options].concat())?;
+        fixture.move_address(address, fixture.node(4))?;
+    }
+    isolated_node_waits(fixture)?;
+    survivor_takes_over(fixture)?;
+    for (address, _) in ADDRESSES {
+        fixture.leader()?.skep(&["floating-ip", "rm", address])?;
+    }
+    Ok(())
+}
+
+/// Node 4 loses its datagrams, but still sees the answers of node 5.
+fn isolated_node_waits(fixture: &Fixture) -> Result<()> {
+    let isolated = fixture.node(4);
+    let takeovers = || -> Result<usize> {
+        let log = std::fs::read(isolated.log("agent"))?;
+        Ok(String::from_utf8_lossy(&log).matches(NO_MAJORITY).count())
+    };
+    let before = takeovers()?;
+    let rules = "add table inet deaf; \
+        add chain inet deaf in { type filter hook input priority -300; udp dport 7946 drop; }; \
+        add chain inet deaf out { type filter hook output priority -300; udp dport 7946 drop; }";
+    isolated.exec(&["nft", rules])?.ok()?;
+    for (address, _) in ADDRESSES {
+        until("node5 as the active node", DEFAULT_TIMEOUT, || {
+            Ok((fixture.active_node(fixture.node(1), address)?.number() == 5).then_some(()))
+        })?;
+    }
+    std::thread::sleep(WAIT);
+    ensure!(takeovers()? == before, "node4 took an address that node5 holds");
+    isolated.exec(&["nft", "delete table inet deaf"])?.ok()?;
+    fixture.wait_until_healthy()
+}
+
+fn survivor_takes_over(fixture: &Fixture) -> Result<()> {
+    fixture.cluster.kill_now(&[1, 2, 3])?;
+    for (address, _) in ADDRESSES {
+        until("an active node without a majority", DEFAULT_TIMEOUT, || {
+            let [one, other] = [4, 5].map(|number| entry(fixture.node(number), address));
+            let (one, other) = (one?, other?);
+            ensure!(one.reason.as_deref() == Some(NO_MAJORITY), "{one:?}");
+            ensure!(one.active_node == other.active_node, "{one:?}, {other:?}");
+            Ok(Some(()))
+        })?;
+    }
+    let (ipv4, _) = ADDRESSES[0];
+    // The node adds the address to its interface a moment after it has taken the lease.
+    until("an echo of the address", DEFAULT_TIMEOUT, || {
+        let ping = ["busybox", "ping", "-c", "1", "-W", "1", ipv4];
+        fixture.cluster.client.exec(&ping)?.ok().map(Some)
+    })?;
+    let without_option = entry(fixture.node(4), ADDRESS)?;
+    ensure!(without_option.active_node.is_none(), "{without_option:?}");
+    fixture.revive()
+}
