@@ -104,6 +104,14 @@ fn switch_a_host_off(machines: &Machines, requests: &str, check: &str) -> Result
     swarm::wait_for_nodes(active, 3, DEFAULT_TIMEOUT).map(drop)
 }
 
+/// Waits until the tutorial's site responds at its floating IP.
+pub fn wait_for_site(machines: &Machines) -> Result<()> {
+    let requests = code_blocks()
+        .into_iter()
+        .find(|block| block.starts_with("while "));
+    wait_for_responses(machines, requests.context("the page has no loop of requests")?)
+}
+
 /// Runs the page's loop on the client, until it prints the status 200 five times in a row.
 fn wait_for_responses(machines: &Machines, script: &str) -> Result<()> {
     // An empty environment keeps curl from using a proxy.
@@ -155,7 +163,7 @@ fn run_block(machine: &Machine, block: &str) -> Result<String> {
 
 /// Runs a command in the machine's own cgroup, as a login shell does. Only processes in that cgroup can
 /// connect to the machine's published ports.
-fn run(machine: &Machine, line: &str) -> Result<String> {
+pub fn run(machine: &Machine, line: &str) -> Result<String> {
     let unit = ["systemd-run", "--quiet", "--pipe", "--wait", "--uid=root"];
     let shell = ["--working-directory=/root", "sh", "-ec", line];
     machine.run(&[&unit[..], &shell].concat())?.ok()

@@ -3,8 +3,9 @@
 //! through restarts, upgrades and power cuts (`operations.rs`). Finally, Skep is removed
 //! (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
-//! three new ones follow the tutorial (`getting_started.rs`), and one more stops in the middle of an upgrade
-//! (`unpacked_package.rs`). If the kernel has IPVS, two machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
+//! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
+//! One more stops in the middle of an upgrade (`unpacked_package.rs`).
+//! If the kernel has IPVS, two machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program
 //! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a
@@ -19,6 +20,7 @@ mod migrate_multi_host;
 mod migrate_routing_mesh;
 mod migrate_single_host;
 mod operations;
+mod recovery;
 mod release_upgrade;
 mod unpacked_package;
 mod vagrant;
@@ -80,7 +82,10 @@ fn run_main_suite() -> ExitCode {
         let beside = scope.spawn(|| {
             suite::all([
                 suite::run(|| boot(&[0]), migrate_single_host::TESTS),
-                suite::run(getting_started::build_fixture, getting_started::TESTS),
+                suite::run(
+                    getting_started::build_fixture,
+                    &[getting_started::TESTS, recovery::TESTS].concat(),
+                ),
                 suite::run(|| boot(&[0]), unpacked_package::TESTS),
             ])
         });
