@@ -1,13 +1,13 @@
 //! The node's decisions as pure functions. [`plan`] chooses the next step for each task's container.
 
 pub mod anycast;
-pub mod condition;
 pub mod container_list;
 pub mod etc_hosts;
 pub mod local_networks;
 pub mod plan;
 pub mod replacement_address;
 pub mod role;
+pub mod self_report;
 pub mod stale_files;
 pub mod task_error;
 pub mod task_reports;

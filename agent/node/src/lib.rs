@@ -13,7 +13,7 @@
 //! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
 //! | [`core`], [`io`] | pure decisions; the node's own files |
 //!
-//! A task that finds a problem calls [`state::ConditionReporter::set_problem`], and the session reports the
+//! A task that finds a problem calls [`state::SelfReporter::set_problem`], and the session reports the
 //! problem to the leader.
 
 pub mod agent;

@@ -13,7 +13,7 @@ use skep_network::NetworkCleanup;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use crate::core::condition::Component;
+use crate::core::self_report::Component;
 use crate::image_fetcher::ImageFetcher;
 use crate::io::{local_networks, nat};
 use crate::reverse_tunnel::TunnelOpener;
@@ -24,12 +24,12 @@ use crate::{reconciler, session};
 mod anycast;
 mod attachment_state;
 mod attachment_sync;
-mod condition;
 mod engine_description;
 mod manager_discovery;
 mod network;
 mod restart_standalone_containers;
 mod role;
+mod self_report;
 #[cfg(test)]
 mod tests;
 
@@ -80,7 +80,7 @@ impl Member {
         if let Some(cached) = start.desired.assignments.peers.get(&channels.node_id) {
             channels
                 .reporter()
-                .update(|condition| condition.other_addresses.clone_from(&cached.other_addresses));
+                .update(|self_report| self_report.other_addresses.clone_from(&cached.other_addresses));
         }
         channels.desired.send_replace(DesiredState {
             node_id: channels.node_id.clone(),
@@ -89,7 +89,7 @@ impl Member {
         if let Some(description) = &start.description {
             channels
                 .reporter()
-                .update(|condition| condition.local_networks.clone_from(&description.local_networks));
+                .update(|self_report| self_report.local_networks.clone_from(&description.local_networks));
         }
         channels.description.send_replace(start.description);
         channels
@@ -169,7 +169,7 @@ impl Member {
         } else {
             self.spawn(network::apply_nothing(desired.clone(), channels.applied.clone()));
         }
-        self.spawn(condition::run(
+        self.spawn(self_report::run(
             channels.reporter(),
             channels.description.subscribe(),
             channels.manager.subscribe(),

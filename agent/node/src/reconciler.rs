@@ -33,9 +33,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::core::condition::Component;
 use crate::core::container_list::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
+use crate::core::self_report::Component;
 use crate::core::stale_files::stale_tasks;
 use crate::image_fetcher::ImageFetcher;
 

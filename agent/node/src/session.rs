@@ -1,6 +1,6 @@
 //! The node's connection to a manager. Receives assignments, and sends the node's status
-//! (`core/condition.rs`) and the states of its tasks (`core/task_reports.rs`). Sets how soon a report is sent
-//! again.
+//! (`core/self_report.rs`) and the states of its tasks (`core/task_reports.rs`). Sets how soon a report is
+//! sent again.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::core::task_reports::SentStatuses;
 use crate::io::seen_raft_index::SeenIndexFile;
 use crate::reverse_tunnel::TunnelOpener;
 use crate::service_logs::LogStreamer;
-use crate::state::{ConditionReporter, MemberChannels, SessionStatus};
+use crate::state::{MemberChannels, SelfReporter, SessionStatus};
 use crate::state_dir_health::Storage;
 
 #[cfg(test)]
@@ -48,7 +48,7 @@ pub struct Channels {
     desired: watch::Sender<DesiredState>,
     managers: watch::Sender<Managers>,
     session_status: watch::Sender<SessionStatus>,
-    reporter: ConditionReporter,
+    reporter: SelfReporter,
     writes: TaskTracker,
 }
 
@@ -140,7 +140,7 @@ impl Session {
     /// client is replaced if it ends, hangs, or delivers changes that cannot be applied to the current
     /// assignments.
     async fn serve(&mut self, mut client: SessionHandle) -> String {
-        let mut condition = self.channels.reporter.subscribe();
+        let mut self_report = self.channels.reporter.subscribe();
         let mut description = self.channels.description.clone();
         let mut statuses = self.channels.statuses.clone();
         let mut applied = self.channels.applied.clone();
@@ -156,7 +156,7 @@ impl Session {
                     Some(event) => self.handle_event(event, &client).await,
                     None => Err("the session client ended".to_string()),
                 },
-                Ok(()) = condition.changed() => self.send_node_status(&client).await,
+                Ok(()) = self_report.changed() => self.send_node_status(&client).await,
                 Ok(()) = description.changed() => self.send_node_status(&client).await,
                 Ok(()) = statuses.changed() => self.report_tasks(&client).await,
                 Ok(()) = applied.changed() => self.acknowledge(&client).await,
@@ -244,8 +244,8 @@ impl Session {
 
     fn current_node_status(&self) -> NodeStatus {
         let engine = self.channels.description.borrow().clone();
-        let condition = self.channels.reporter.subscribe();
-        condition.borrow().node_status(&self.node_status, engine)
+        let self_report = self.channels.reporter.subscribe();
+        self_report.borrow().node_status(&self.node_status, engine)
     }
 
     /// Sends the node status if it has changed.

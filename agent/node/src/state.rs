@@ -23,7 +23,7 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::core::condition::{Component, Condition};
+use crate::core::self_report::{Component, SelfReport};
 
 /// The agent's state that exists whether or not the node is in a swarm.
 #[derive(Clone, Debug)]
@@ -141,8 +141,8 @@ pub struct MemberChannels {
     /// Raft index of the assignments that the network has applied, or 0 if none yet. Written by
     /// `member/network.rs`.
     pub applied: watch::Sender<u64>,
-    /// The node's facts and problems. Every task writes its own, through a [`ConditionReporter`].
-    pub condition: watch::Sender<Condition>,
+    /// The node's facts and problems. Every task writes its own, through a [`SelfReporter`].
+    pub self_report: watch::Sender<SelfReport>,
     /// Requests to open a reverse tunnel to a manager, which relays a volume move or replication. Written by
     /// the session. If the queue is full, the oldest request is dropped, and the node that sends the volume
     /// connects again.
@@ -163,7 +163,7 @@ impl MemberChannels {
             .map(|local| (self.advertise.clone(), local.to_string()));
         self.client = Arc::new(NodeClient::new(self.credentials.clone()));
         self.reporter()
-            .update(|condition| condition.local_address = nat.local.to_string());
+            .update(|self_report| self_report.local_address = nat.local.to_string());
     }
 
     /// Creates empty channels, without addresses.
@@ -201,7 +201,7 @@ impl MemberChannels {
             description: watch::Sender::default(),
             network: watch::Sender::default(),
             applied: watch::Sender::default(),
-            condition: watch::Sender::default(),
+            self_report: watch::Sender::default(),
             relays: broadcast::Sender::new(16),
             shutdown: CancellationToken::new(),
             writes: TaskTracker::new(),
@@ -243,8 +243,8 @@ impl MemberChannels {
         self.shutdown.run_until_cancelled(matched).await.flatten()
     }
 
-    pub fn reporter(&self) -> ConditionReporter {
-        ConditionReporter(self.condition.clone())
+    pub fn reporter(&self) -> SelfReporter {
+        SelfReporter(self.self_report.clone())
     }
 
     pub fn problem(&self, component: Component) -> Option<String> {
@@ -267,30 +267,30 @@ pub fn add_manager(managers: &watch::Sender<Managers>, own_manager: Option<&Mana
     });
 }
 
-/// Records facts and problems in the node's condition, which the session sends to the leader.
+/// Records facts and problems in the node's self-report, which the session sends to the leader.
 #[derive(Clone)]
-pub struct ConditionReporter(watch::Sender<Condition>);
+pub struct SelfReporter(watch::Sender<SelfReport>);
 
-impl ConditionReporter {
-    /// Updates the condition, and returns whether it changed.
-    pub fn update(&self, change: impl FnOnce(&mut Condition)) -> bool {
-        self.0.send_if_modified(|condition| {
-            let before = condition.clone();
-            change(condition);
-            *condition != before
+impl SelfReporter {
+    /// Updates the self-report, and returns whether it changed.
+    pub fn update(&self, change: impl FnOnce(&mut SelfReport)) -> bool {
+        self.0.send_if_modified(|self_report| {
+            let before = self_report.clone();
+            change(self_report);
+            *self_report != before
         })
     }
 
     /// Sets a component's problem, or clears it with `None`. Returns whether that changed anything.
     pub fn set_problem(&self, component: Component, text: Option<String>) -> bool {
-        self.update(|condition| condition.set_problems(component, text))
+        self.update(|self_report| self_report.set_problems(component, text))
     }
 
     pub fn problem(&self, component: Component) -> Option<String> {
         self.0.borrow().problem(component).cloned()
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<Condition> {
+    pub fn subscribe(&self) -> watch::Receiver<SelfReport> {
         self.0.subscribe()
     }
 }

@@ -15,9 +15,9 @@ use skep_model::desired_state::DesiredState;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
-use crate::core::condition::Component;
+use crate::core::self_report::Component;
 use crate::io::assignment_cache::AssignmentCache;
-use crate::state::ConditionReporter;
+use crate::state::SelfReporter;
 
 /// The timeout for a write. A busy disk may take this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ pub struct Storage {
     /// The write in flight. There is at most one, even if the disk hangs.
     job: Option<JoinHandle<WriteOutcome>>,
     is_stalled: bool,
-    reporter: ConditionReporter,
+    reporter: SelfReporter,
     writes: TaskTracker,
 }
 
@@ -44,7 +44,7 @@ struct WriteOutcome {
 }
 
 impl Storage {
-    pub fn new(state_dir: &Path, reporter: ConditionReporter, writes: TaskTracker) -> Storage {
+    pub fn new(state_dir: &Path, reporter: SelfReporter, writes: TaskTracker) -> Storage {
         Storage {
             state_dir: state_dir.to_path_buf(),
             unwritten: None,

@@ -3,7 +3,7 @@
 
 use skep_model::Assignments;
 
-use crate::core::condition::{Component, Condition};
+use crate::core::self_report::{Component, SelfReport};
 
 /// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated` means that no other
 /// node responds to probes.
@@ -12,16 +12,16 @@ use crate::core::condition::{Component, Condition};
 /// to other nodes.
 pub fn reason_to_withdraw(
     assignments: &Assignments,
-    condition: &Condition,
+    self_report: &SelfReport,
     is_isolated: bool,
 ) -> Option<&'static str> {
     let swarm = assignments.swarm.as_ref()?;
     if swarm.is_drained {
         return Some("the node is drained");
     }
-    if condition
+    if self_report
         .problem(Component::NetworkStart)
-        .or(condition.problem(Component::Outage))
+        .or(self_report.problem(Component::Outage))
         .is_some()
     {
         return Some("the node's network is down");
@@ -41,7 +41,7 @@ mod tests {
 
     use super::*;
 
-    fn withdraws(nodes: u32, condition: &Condition, is_isolated: bool) -> bool {
+    fn withdraws(nodes: u32, self_report: &SelfReport, is_isolated: bool) -> bool {
         let mut items = Assignments::single(SwarmAssignment {
             self_index: 1,
             ..SwarmAssignment::default()
@@ -54,14 +54,14 @@ mod tests {
                 ..PeerAssignment::default()
             });
         }
-        reason_to_withdraw(&items, condition, is_isolated).is_some()
+        reason_to_withdraw(&items, self_report, is_isolated).is_some()
     }
 
     #[test]
     fn an_isolated_node_withdraws_only_if_it_is_a_minority() {
-        let condition = Condition::default();
+        let self_report = SelfReport::default();
         assert_eq!(
-            [1, 2, 3].map(|nodes| withdraws(nodes, &condition, true)),
+            [1, 2, 3].map(|nodes| withdraws(nodes, &self_report, true)),
             [false, false, true]
         );
     }
@@ -73,9 +73,9 @@ mod tests {
             (Component::Outage, true),
             (Component::Engine, false),
         ] {
-            let mut condition = Condition::default();
-            condition.set_problems(part, ["broken".to_string()]);
-            assert_eq!(withdraws(3, &condition, false), expected, "{part:?}");
+            let mut self_report = SelfReport::default();
+            self_report.set_problems(part, ["broken".to_string()]);
+            assert_eq!(withdraws(3, &self_report, false), expected, "{part:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ use skep_model::{
 use skep_network::Network;
 
 use super::errors::{error, from_client_error, from_control_error};
-use crate::core::condition::{Component, Condition};
+use crate::core::self_report::{Component, SelfReport};
 use crate::state::MemberChannels;
 
 /// Max wait for a committed change to reach this node's assignments or data plane.
@@ -131,11 +131,11 @@ async fn prepare_network(
 /// Waits for the network, which is still starting right after an init or a join. Fails at once if the network
 /// has failed to start.
 async fn wait_for_network(channels: &MemberChannels) -> Result<Arc<Network>, ApiError> {
-    let has_failed = |condition: &Condition| condition.problem(Component::NetworkStart).is_some();
+    let has_failed = |self_report: &SelfReport| self_report.problem(Component::NetworkStart).is_some();
     let up = async {
         tokio::select! {
             up = channels.wait_for(&channels.network, Option::is_some) => up.flatten(),
-            _ = channels.wait_for(&channels.condition, has_failed) => None,
+            _ = channels.wait_for(&channels.self_report, has_failed) => None,
         }
     };
     let up = tokio::time::timeout(NETWORK_START_TIMEOUT, up).await;

@@ -24,7 +24,7 @@ use skep_process::installed::Program;
 use skep_volume::leases::has_frozen_tasks;
 
 use super::{Daemon, State, warnings};
-use crate::core::condition::Component;
+use crate::core::self_report::Component;
 use crate::io::nat;
 use crate::state::{AgentContext, MemberChannels};
 
@@ -90,7 +90,7 @@ pub fn damaged_files(context: &AgentContext) -> Vec<PathBuf> {
 }
 
 fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Finding> {
-    let mut found: Vec<Finding> = channels.condition.borrow().findings().collect();
+    let mut found: Vec<Finding> = channels.self_report.borrow().findings().collect();
     let mut error = |id: &str, text: String, remedy: &str| found.push(Finding::error(id, text, remedy));
     if let Some(network_error) = channels.problem(Component::NetworkStart) {
         let remedy = match lacks_address(channels) {

@@ -46,7 +46,7 @@ use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
 use super::{Daemon, State, errors, managers, node_problems, warnings};
-use crate::core::condition::Component;
+use crate::core::self_report::Component;
 use crate::state::MemberChannels;
 
 /// How long a request waits for a manager that is starting. The CLI waits 15 s for the response.

@@ -39,7 +39,7 @@ pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
     }
     findings.extend(overlaps(
         &assignments,
-        &channels.condition.borrow().local_networks,
+        &channels.self_report.borrow().local_networks,
     ));
     let clock = assignments
         .swarm

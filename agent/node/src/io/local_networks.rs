@@ -15,7 +15,7 @@ use skep_network::links::io::netlink::{LinkError, Links, netlink_error};
 use tokio::time::sleep;
 
 use crate::core::local_networks::local_networks;
-use crate::state::ConditionReporter;
+use crate::state::SelfReporter;
 
 /// The pause between two reads of the routes. Changes come in bursts, and most of them concern containers.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -48,8 +48,8 @@ fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
     .ok()
 }
 
-/// Keeps the networks in the node's condition up to date. Runs until it is dropped.
-pub async fn run(reporter: ConditionReporter) {
+/// Keeps the networks in the node's self-report up to date. Runs until it is dropped.
+pub async fn run(reporter: SelfReporter) {
     let mut changes = match Links::watch() {
         Ok(changes) => changes,
         Err(error) => {
@@ -60,7 +60,7 @@ pub async fn run(reporter: ConditionReporter) {
     loop {
         match read().await {
             Ok(networks) => {
-                reporter.update(|condition| condition.local_networks = networks);
+                reporter.update(|self_report| self_report.local_networks = networks);
             }
             Err(error) => tracing::warn!(error = %chain(&error), "read the networks of this node"),
         }

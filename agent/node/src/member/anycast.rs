@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::core::anycast::reason_to_withdraw;
-use crate::core::condition::Component;
-use crate::state::{ConditionReporter, MemberChannels};
+use crate::core::self_report::Component;
+use crate::state::{MemberChannels, SelfReporter};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The poll interval while the host has no anycast address. Most hosts have none.
@@ -27,7 +27,7 @@ pub struct Channels {
     desired: watch::Receiver<DesiredState>,
     network: watch::Receiver<Option<Arc<Network>>>,
     applied: watch::Receiver<u64>,
-    reporter: ConditionReporter,
+    reporter: SelfReporter,
 }
 
 impl Channels {

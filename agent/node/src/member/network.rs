@@ -16,8 +16,8 @@ use skep_network::{DesiredNetworkState, Network, NetworkConfig, TlsIdentity};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::core::condition::Component;
-use crate::state::{AgentContext, ConditionReporter, MemberChannels};
+use crate::core::self_report::Component;
+use crate::state::{AgentContext, MemberChannels, SelfReporter};
 
 /// The channels that [`run`] uses.
 pub struct Channels {
@@ -26,7 +26,7 @@ pub struct Channels {
     desired: watch::Receiver<DesiredState>,
     statuses: watch::Receiver<Statuses>,
     network: watch::Sender<Option<Arc<Network>>>,
-    reporter: ConditionReporter,
+    reporter: SelfReporter,
 }
 
 impl Channels {

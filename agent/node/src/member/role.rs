@@ -22,9 +22,9 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::condition::Component;
 use crate::core::role::{RoleState, Step, may_replace, next_step, renewal_delay};
-use crate::state::{ConditionReporter, MemberChannels, RoleStatus};
+use crate::core::self_report::Component;
+use crate::state::{MemberChannels, RoleStatus, SelfReporter};
 
 /// The certificate's renewal time is recomputed at least this often, because the system clock may change.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -47,7 +47,7 @@ pub struct Channels {
     identity: watch::Sender<Identity>,
     manager: watch::Sender<Option<Arc<Manager>>>,
     role_status: watch::Sender<RoleStatus>,
-    reporter: ConditionReporter,
+    reporter: SelfReporter,
     shutdown: CancellationToken,
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::*;
-use crate::core::condition::{Component, Condition};
+use crate::core::self_report::{Component, SelfReport};
 
 /// Only keeps a failing test from hanging.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -74,9 +74,9 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
 }
 
 async fn problem(channels: &MemberChannels, part: Component) -> String {
-    let has_problem = |condition: &Condition| condition.problem(part).is_some();
-    let condition = timeout(TIMEOUT, channels.wait_for(&channels.condition, has_problem)).await;
-    condition.unwrap().unwrap().problem(part).unwrap().clone()
+    let has_problem = |self_report: &SelfReport| self_report.problem(part).is_some();
+    let self_report = timeout(TIMEOUT, channels.wait_for(&channels.self_report, has_problem)).await;
+    self_report.unwrap().unwrap().problem(part).unwrap().clone()
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use skep_network::Network;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::state::{ConditionReporter, MemberChannels};
+use crate::state::{MemberChannels, SelfReporter};
 
 pub struct Channels {
     pub(super) has_data_plane: bool,
@@ -18,7 +18,7 @@ pub struct Channels {
     pub(super) network: watch::Receiver<Option<Arc<Network>>>,
     pub(super) statuses: watch::Sender<Statuses>,
     pub(super) description: watch::Sender<Option<NodeDescription>>,
-    pub(super) reporter: ConditionReporter,
+    pub(super) reporter: SelfReporter,
     pub(super) shutdown: CancellationToken,
 }
 

@@ -12,7 +12,7 @@ use tokio::task::{spawn_blocking, yield_now};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
-use crate::core::condition::Component;
+use crate::core::self_report::Component;
 use crate::io::assignment_cache::AssignmentCache;
 
 /// The paused clock advances only when every task waits and no write is in progress.
@@ -203,7 +203,9 @@ async fn node_status_is_sent_when_fact_changes() {
         .description
         .send_replace(Some(NodeDescription::default()));
     assert_eq!(client.sent_messages().await, ["able: "]);
-    node.channels.reporter().update(|condition| condition.mtu = 1450);
+    node.channels
+        .reporter()
+        .update(|self_report| self_report.mtu = 1450);
     settle().await;
     let Ok(NodeMessage::Status(hello)) = client.messages.try_recv() else {
         panic!("no node status");

@@ -1,5 +1,5 @@
 //! Writes the nodes' reports to the Raft log in batches. A node reports the states of its tasks, its
-//! description and its condition. The state machine in `skep_orchestrator` decides what a report may change.
+//! description and its problems. The state machine in `skep_orchestrator` decides what a report may change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

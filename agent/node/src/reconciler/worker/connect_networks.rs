@@ -10,7 +10,7 @@ use skep_model::{NetworkAttachment, TaskAssignment, TaskId, predefined_name};
 use skep_network::Network;
 
 use super::{DATA_PLANE_TIMEOUT, Outcome, Worker, rejected, retry, uses_host_network};
-use crate::core::condition::Component;
+use crate::core::self_report::Component;
 use crate::reconciler::etc_files;
 
 impl Worker {

@@ -1,6 +1,6 @@
 //! Copies facts and problems from the node's network and manager into the node's status report
-//! (`core/condition.rs`). Other components write to that report directly. The network and the manager cannot,
-//! because they do not depend on the membership code.
+//! (`core/self_report.rs`). Other components write to that report directly. The network and the manager
+//! cannot, because they do not depend on the membership code.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use skep_model::{NodeDescription, ProviderReport};
 use skep_network::Network;
 use tokio::sync::watch;
 
-use crate::core::condition::Component;
-use crate::state::ConditionReporter;
+use crate::core::self_report::Component;
+use crate::state::SelfReporter;
 
 /// Runs until it is dropped.
 pub async fn run(
-    reporter: ConditionReporter,
+    reporter: SelfReporter,
     description: watch::Receiver<Option<NodeDescription>>,
     manager: watch::Receiver<Option<Arc<Manager>>>,
     network: watch::Receiver<Option<Arc<Network>>>,
 ) {
     loop {
         let mut changes = Changes::default();
-        // `Manager::notice` has no channel that signals a change. So also wake up when the condition or the
+        // `Manager::notice` has no channel that signals a change. So also wake up when the self-report or the
         // Engine's description changes, and read the notice again then.
         changes.read(reporter.subscribe());
         changes.read(description.clone());
@@ -32,9 +32,9 @@ pub async fn run(
         let notice = manager.as_ref().and_then(|manager| manager.notice());
         let halted = manager.and_then(|manager| changes.read(manager.halted()));
         let network = changes.read(network.clone());
-        reporter.update(|condition| {
-            condition.set_problems(Component::ManagerData, notice);
-            condition.set_problems(
+        reporter.update(|self_report| {
+            self_report.set_problems(Component::ManagerData, notice);
+            self_report.set_problems(
                 Component::Manager,
                 halted.map(|reason| ControlError::Halted(reason).to_string()),
             );
@@ -42,23 +42,25 @@ pub async fn run(
             let dsr = changes.read(network.spoof_test());
             let connectivity = changes.read(network.connectivity());
             let problems = changes.read(network.problems());
-            condition.set_problems(Component::Outage, [changes.read(network.outage())]);
-            condition.set_problems(
+            self_report.set_problems(Component::Outage, [changes.read(network.outage())]);
+            self_report.set_problems(
                 Component::Network,
                 problems.into_iter().map(|problem| problem.text),
             );
-            condition.set_problems(
+            self_report.set_problems(
                 Component::Connectivity,
                 connectivity.findings.iter().map(Finding::to_line),
             );
-            condition.unreachable_nodes.clone_from(&connectivity.unreachable);
-            condition.dsr = (dsr.dsr, dsr.text);
-            condition.mtu = changes.read(network.mtu());
+            self_report
+                .unreachable_nodes
+                .clone_from(&connectivity.unreachable);
+            self_report.dsr = (dsr.dsr, dsr.text);
+            self_report.mtu = changes.read(network.mtu());
             if let Some(addresses) = changes.read(network.other_addresses()) {
-                condition.other_addresses = addresses;
+                self_report.other_addresses = addresses;
             }
-            condition.tunnel_keys = changes.read(network.tunnel()).keys;
-            condition.provider = network.provider().map(|statuses| ProviderReport {
+            self_report.tunnel_keys = changes.read(network.tunnel()).keys;
+            self_report.provider = network.provider().map(|statuses| ProviderReport {
                 addresses: changes.read(statuses),
             });
         });

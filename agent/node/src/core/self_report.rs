@@ -1,8 +1,8 @@
 //! Holds the facts that a node has detected about itself, and the list of its problems. Together they form
-//! the node's *condition*. [`Condition::node_status`] turns the condition into the node status for the
+//! the node's *self-report*. [`SelfReport::node_status`] turns the self-report into the node status for the
 //! managers.
 //!
-//! To report a new kind of problem, add a [`Component`] here and call `ConditionReporter::set_problem` where
+//! To report a new kind of problem, add a [`Component`] here and call `SelfReporter::set_problem` where
 //! the problem is found.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +68,7 @@ impl Component {
 /// The facts and problems that the agent has found on this node. The Docker Engine's description is not
 /// included.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Condition {
+pub struct SelfReport {
     /// The problem texts of each component. Never contains an empty list or an empty text.
     problems: BTreeMap<Component, Vec<String>>,
     /// This node's non-swarm networks, in CIDR notation.
@@ -89,7 +89,7 @@ pub struct Condition {
     pub unreachable_nodes: Option<BTreeSet<u32>>,
 }
 
-impl Condition {
+impl SelfReport {
     /// Replaces the problems of one component. Empty texts are ignored.
     pub fn set_problems(&mut self, component: Component, texts: impl IntoIterator<Item = String>) {
         let texts = texts.into_iter().filter(|text| !text.is_empty());
@@ -154,12 +154,12 @@ impl Condition {
 mod tests {
     use super::*;
 
-    fn with(problems: &[(Component, &str)]) -> Condition {
-        let mut condition = Condition::default();
+    fn with(problems: &[(Component, &str)]) -> SelfReport {
+        let mut self_report = SelfReport::default();
         for (part, text) in problems {
-            condition.set_problems(*part, [text.to_string()]);
+            self_report.set_problems(*part, [text.to_string()]);
         }
-        condition
+        self_report
     }
 
     fn summary(problems: &[(Component, &str)]) -> (String, bool) {
@@ -204,35 +204,38 @@ mod tests {
     fn resolved_problem_is_cleared() {
         assert_eq!(
             with(&[(Component::Engine, "x"), (Component::Engine, "")]),
-            Condition::default()
+            SelfReport::default()
         );
     }
 
     #[test]
     fn a_problem_with_advice_is_a_finding() {
-        let condition = with(&[(Component::Metrics, "taken"), (Component::Storage, "full")]);
-        let found: Vec<_> = condition.findings().map(|found| (found.id, found.text)).collect();
+        let self_report = with(&[(Component::Metrics, "taken"), (Component::Storage, "full")]);
+        let found: Vec<_> = self_report
+            .findings()
+            .map(|found| (found.id, found.text))
+            .collect();
         assert_eq!(found, [("metrics".to_string(), "taken".to_string())]);
     }
 
     #[test]
     fn facts_are_added_to_the_description_of_the_engine() {
-        let condition = Condition {
+        let self_report = SelfReport {
             mtu: 1450,
             unreachable_nodes: Some([3].into()),
-            ..Condition::default()
+            ..SelfReport::default()
         };
         let engine = NodeDescription {
             hostname: "a".into(),
             ..NodeDescription::default()
         };
-        let hello = condition.node_status(&NodeStatus::default(), Some(engine));
+        let hello = self_report.node_status(&NodeStatus::default(), Some(engine));
         let description = hello.description.unwrap();
         assert_eq!((description.hostname.as_str(), description.mtu), ("a", 1450));
         assert_eq!(description.agent_version, env!("CARGO_PKG_VERSION"));
         assert_eq!(hello.reach.unwrap().unreachable, [3]);
         assert_eq!(
-            condition.node_status(&NodeStatus::default(), None).description,
+            self_report.node_status(&NodeStatus::default(), None).description,
             None
         );
     }
