@@ -10,6 +10,10 @@ use super::round::{Round, Services};
 use crate::service_defaults::RESTART_DELAY;
 use crate::state::*;
 
+/// How often a failed task of a scheduled run is restarted if its restart policy sets no limit. A run must
+/// end, or its failure would never be recorded, and all later runs would be skipped.
+pub const RESTARTS_PER_RUN: u64 = 3;
+
 /// The reason why a task must be replaced although its desired state says that it should run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ReplaceReason {
@@ -61,6 +65,14 @@ pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
         .iter()
         .filter(|t| t.id != task.id && is_attempt(t, task) && t.failed_at > since);
     (restarted.count() as u64) < max_attempts
+}
+
+/// Like [`should_restart`], for a task of a job. Also applies [`RESTARTS_PER_RUN`].
+pub fn should_restart_in_job(service: &Service, task: &Task, slot: &[&Task]) -> bool {
+    let has_own_limit = task.spec.restart.as_ref().is_some_and(|p| p.max_attempts != 0);
+    let restarts = slot.iter().filter(|t| t.id != task.id && is_attempt(t, task));
+    let is_limited = service.cron.is_some() && !has_own_limit && is_counted(task);
+    should_restart(task, slot) && (!is_limited || (restarts.count() as u64) < RESTARTS_PER_RUN)
 }
 
 /// Whether `task` counts as one of the restart attempts that are allowed for `other`. That is the case if

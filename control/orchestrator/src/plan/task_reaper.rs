@@ -73,7 +73,10 @@ fn prune_history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], retain: usize
     };
     let update = active_update(service);
     let mut surplus = slot.len().saturating_sub(retain);
-    let limit = max_attempts(service);
+    let limit = match max_attempts(service) {
+        0 if service.cron.is_some() => restart::RESTARTS_PER_RUN,
+        limit => limit,
+    };
     let counts = |task: &&Task| limit != 0 && restart::is_attempt(task, newest);
     let (attempts, others): (Vec<&Task>, Vec<&Task>) = older.iter().partition(|t| counts(t));
     let old_attempts = attempts

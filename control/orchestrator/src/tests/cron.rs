@@ -152,3 +152,27 @@ fn global_run_completes_if_no_work_is_lost() {
         assert!(run.ends_with(RunState::Complete.as_str()), "{script}: {run}");
     }
 }
+
+/// Starts a run by hand, and lets its task fail `failures` times. Returns the run's history entry.
+fn run_after_failures(options: &str, task: &str, failures: usize) -> String {
+    let create = format!("service create dump --cron 0_0_1_1_* {options}");
+    let fail = format!("task {task} failed;settle;advance 5;settle;").repeat(failures);
+    let script = format!("node add n1;{create};service run dump;settle;{fail}show runs");
+    let transcript = super::script::run(&script.replace(';', "\n"));
+    transcript.lines().last().unwrap().to_string()
+}
+
+#[test]
+fn a_run_that_keeps_failing_ends() {
+    for (options, task, failures) in [
+        ("--replicas 0", "dump.1", 4),
+        ("--job 1 --restart on-failure", "dump.0", 4),
+        ("--global-job", "dump.n1", 4),
+        ("--job 1 --restart on-failure --attempts 6", "dump.0", 7),
+    ] {
+        let before = run_after_failures(options, task, failures - 1);
+        assert!(before.ends_with("#1 running"), "{options}: {before}");
+        let after = run_after_failures(options, task, failures);
+        assert!(after.contains("#1 failed task: non-zero"), "{options}: {after}");
+    }
+}

@@ -57,19 +57,21 @@ enum JobSlotState<'a> {
     Vacant,
 }
 
-fn slot_state<'a>(round: &Round, slot: &[&'a Task]) -> JobSlotState<'a> {
+fn slot_state<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> JobSlotState<'a> {
     if slot.iter().any(|t| is_completed(t)) {
         return JobSlotState::Completed;
     }
     if let Some(current) = slot.iter().rfind(|t| should_run(t)) {
         return match restart::replace_reason(round, current) {
             None => JobSlotState::Running,
-            Some(_) if !restart::should_restart(current, slot) => JobSlotState::Failed(current),
+            Some(_) if !restart::should_restart_in_job(service, current, slot) => {
+                JobSlotState::Failed(current)
+            }
             Some(reason) => JobSlotState::Replaced(current, reason),
         };
     }
     match slot.last() {
-        Some(task) if !restart::should_restart(task, slot) => JobSlotState::Failed(task),
+        Some(task) if !restart::should_restart_in_job(service, task, slot) => JobSlotState::Failed(task),
         _ => JobSlotState::Vacant,
     }
 }
@@ -106,7 +108,7 @@ pub fn reconcile_replicated<'a>(
             continue;
         }
         let slot = current_run_tasks(round, job_run, slot);
-        match slot_state(round, &slot) {
+        match slot_state(round, service, &slot) {
             JobSlotState::Vacant => continue,
             JobSlotState::Completed => finished += 1,
             JobSlotState::Failed(task) => {
@@ -172,7 +174,7 @@ pub fn reconcile_global<'a>(
         let slot = current_run_tasks(round, job_run, slot);
         if restart::is_lost(Some(node)) {
             shut_down(round, &slot);
-            let state = slot_state(round, &slot);
+            let state = slot_state(round, service, &slot);
             if !matches!(state, JobSlotState::Completed) {
                 failed.extend(slot.last().copied());
             }
@@ -181,7 +183,7 @@ pub fn reconcile_global<'a>(
             }
             continue;
         }
-        match slot_state(round, &slot) {
+        match slot_state(round, service, &slot) {
             JobSlotState::Vacant => continue,
             JobSlotState::Running => is_running = true,
             JobSlotState::Completed => {}
