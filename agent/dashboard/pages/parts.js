@@ -52,11 +52,12 @@ export function Command({ text }) {
     <button onClick=${copy} aria-label=${`Copy: ${text}`}>${isCopied ? "copied" : "copy"}</button></span>`;
 }
 
-/** Some remedies are commands, others are sentences. */
-export function Remedy({ text }) {
-  if (!text) return null;
-  const isCommand = /^(sudo |docker |skep |systemctl |journalctl |ssh )/.test(text) && !/, (or|then) /.test(text);
-  return isCommand ? html`<${Command} text=${text} />` : html`<span class="remedy">${text}</span>`;
+/** What to do about a problem. Only the command can be copied. */
+export function Advice({ advice }) {
+  const { explanation, command, gives_up: loss } = advice || {};
+  return html`${explanation && html`<span class="advice">${explanation}</span>`}
+    ${loss && html`<span class="advice">Gives up ${loss}.</span>`}
+    ${command && html`<${Command} text=${command} />`}`;
 }
 
 /** Turns the names of services, tasks and nodes in a text into links. */
@@ -78,7 +79,7 @@ export function Findings({ all }) {
       (finding) => html`<li class=${finding.severity} key=${finding.text}>
         <span class="level">${finding.severity === "error" ? "Error" : "Warning"}</span>
         <span class="what"><${Linked} text=${finding.text} /></span>
-        <${Remedy} text=${finding.remedy} />
+        <${Advice} advice=${finding.advice} />
       </li>`,
     )}
   </ul>`;

@@ -2,7 +2,7 @@
 
 import { html } from "./vendor/preact-htm.js";
 import { request, live } from "./stream.js";
-import { Age, Dot, Remedy, ServiceName, Spark, useRequest, useLive } from "./parts.js";
+import { Advice, Age, Dot, ServiceName, Spark, useRequest, useLive } from "./parts.js";
 import { isOld } from "./core/model.js";
 import { bytes, imageName, nameParts, otherTag, rate, short } from "./core/words.js";
 import { Change } from "./change.js";
@@ -86,7 +86,7 @@ function Explanation({ service }) {
     ${explanations.map(
       (one) => html`<li class="warning" key=${one.text}><span class="level">Why</span><span class="what">${one.text}
       ${one.nodes.map((entry) => html`<small>${entry.node}: ${entry.reasons.map((reason) => reason.text).join(", ")}</small>`)}</span>
-      <${Remedy} text=${one.remedy} /></li>`,
+      <${Advice} advice=${one.advice} /></li>`,
     )}
   </ul>`;
 }

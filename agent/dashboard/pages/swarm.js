@@ -1,4 +1,4 @@
-//! The start page: a summary, the findings with their remedies, and the picture.
+//! The start page: a summary, the findings with their advice, and the picture.
 
 import { html } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";

@@ -16,6 +16,7 @@ use skep_host::core::address::DEFAULT_PORT;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_host::{docker_socket, say, say_error};
+use skep_model::api::advice::Advice;
 use skep_model::api::agent_report::{AgentReport, MemberInfo};
 use skep_model::api::finding::{Finding, Severity};
 use skep_network::core::constants::VXLAN_PORT;
@@ -118,8 +119,8 @@ async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport
         Ok(response) => Ok((skep_client::decode(&response)?, Vec::new())),
         Err(error) => {
             let text = format!("the agent does not respond, so this node's tasks are not managed: {error:#}");
-            let remedy = "systemctl restart skep; the reason is in journalctl -u skep";
-            let finding = Finding::error("agent", text, remedy);
+            let advice = Advice::new("the reason is in journalctl -u skep", "systemctl restart skep");
+            let finding = Finding::error("agent", text, advice);
             Ok((AgentReport::default(), vec![finding]))
         }
     }

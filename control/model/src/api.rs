@@ -3,6 +3,7 @@
 //! Requests reject unknown fields, so that no setting is silently ignored. Responses may have unknown or
 //! missing fields, because the agent and the CLI can differ in version during an upgrade.
 
+pub mod advice;
 pub mod agent_report;
 pub mod alerts;
 pub mod backup;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_model::api::advice::Advice;
 use skep_model::*;
 
 use super::state::*;
@@ -16,16 +17,16 @@ use crate::{constraint, health};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
     pub text: String,
-    /// A command or advice that fixes the problem. Empty if nothing is wrong.
-    pub remedy: String,
+    /// Empty if nothing is wrong.
+    pub advice: Advice,
     /// For each node, the reasons why it cannot take the task. Set only if the task is waiting for a node.
     pub nodes: Vec<NodeExplanation>,
 }
 
-fn explanation(text: impl Into<String>, remedy: impl Into<String>) -> Explanation {
+fn explanation(text: impl Into<String>, advice: impl Into<Advice>) -> Explanation {
     Explanation {
         text: text.into(),
-        remedy: remedy.into(),
+        advice: advice.into(),
         nodes: Vec::new(),
     }
 }
@@ -36,7 +37,7 @@ pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<E
     let service_tasks = ServiceTasks::from_state(state, service);
     let issues = health::find_for_service(state, &service_tasks).into_iter();
     let mut all: Vec<_> = issues
-        .map(|issue| explanation(issue.finding.text, issue.finding.remedy))
+        .map(|issue| explanation(issue.finding.text, issue.finding.advice))
         .collect();
     if all.is_empty() {
         all.push(explanation(summary(&service_tasks), ""));
@@ -57,7 +58,7 @@ pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<E
     {
         let entry = task(state, entry, now);
         let is_duplicate = |other: &Explanation| {
-            (&other.remedy, &other.nodes) == (&entry.remedy, &entry.nodes)
+            (&other.advice, &other.nodes) == (&entry.advice, &entry.nodes)
                 && reason_of(other) == reason_of(&entry)
         };
         if !all.iter().skip(1).any(is_duplicate) {
@@ -116,7 +117,7 @@ fn excluded_nodes(
         .collect();
     (!nodes.is_empty()).then(|| Explanation {
         text: "these nodes are to have no task:".to_string(),
-        remedy: String::new(),
+        advice: Advice::default(),
         nodes,
     })
 }
@@ -164,7 +165,7 @@ pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explanation {
         ),
         TaskState::Running if task.status.unhealthy => explanation(
             format!("{title} runs on {host}, but its health check fails"),
-            format!("docker service logs {}", task.id),
+            Advice::run(format!("docker service logs {}", task.id)),
         ),
         TaskState::Running => explanation(format!("{title} runs on {host}"), ""),
         _ if task.desired_state == TaskState::Ready => explain_waiting(task, &title, now),
@@ -183,7 +184,7 @@ fn explain_pending(state: &ClusterState, task: &Task, title: &str, now: Timestam
             true => format!("{title} is about to get a node"),
             false => format!("{title} waits for a node, and none can take it:"),
         },
-        remedy: String::new(),
+        advice: Advice::default(),
         nodes: if fits { Vec::new() } else { nodes },
     }
 }
@@ -198,7 +199,7 @@ fn explain_waiting(task: &Task, title: &str, now: Timestamp) -> Explanation {
             format!(
                 "{title} starts in {remaining_secs} s: the previous task failed, and the restart delay is not over"
             ),
-            format!("docker service ps --no-trunc {} shows why", task.service.name),
+            Advice::run(format!("docker service ps --no-trunc {}", task.service.name)),
         ),
         _ => explanation(format!("{title} starts when the task before it has stopped"), ""),
     }
@@ -216,7 +217,7 @@ fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> 
         _ => ", and another has taken its place",
     };
     let err = &task.status.err;
-    let logs = format!("docker service logs {}", task.id);
+    let logs = Advice::run(format!("docker service logs {}", task.id));
     match task.status.state() {
         TaskState::Complete => explanation(
             format!("{title} is complete: it ended with exit code 0 on {host}{suffix}"),
@@ -233,26 +234,27 @@ fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> 
                 .container
                 .as_ref()
                 .and_then(|container| container.exit_code);
-            let (meaning, remedy) = diagnose(err, code, &task.service.name);
-            let remedy = if remedy.is_empty() { logs } else { remedy };
+            let (meaning, advice) = diagnose(err, code, &task.service.name);
+            let advice = if advice.is_empty() { logs } else { advice };
             explanation(
                 format!("{title} failed on {host}: {err}{meaning}{suffix}"),
-                remedy,
+                advice,
             )
         }
     }
 }
 
-/// Returns the usual cause of a task's error, and a remedy.
-fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, String) {
+/// Returns the usual cause of a task's error, and advice.
+fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Advice) {
     let mentions = |needle: &str| err.to_ascii_lowercase().contains(needle);
-    let update = |option: &str| format!("docker service update {option} {service}");
+    // The user must fill in a value, so this is no command that can be pasted.
+    let update = |option: &str| Advice::from(format!("docker service update {option} {service}"));
     match code {
         // This case comes first, because the error includes the check's output, which may say anything.
-        _ if mentions("unhealthy") => (" (its health check failed)", String::new()),
+        _ if mentions("unhealthy") => (" (its health check failed)", Advice::default()),
         _ if mentions(crate::local_image::FETCH_FAILED) => (
             " (if no node has the image any more, build it again on a manager)",
-            update("--force"),
+            Advice::run(format!("docker service update --force {service}")),
         ),
         _ if mentions("no such image")
             || mentions("not found: manifest")
@@ -275,6 +277,6 @@ fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Strin
             " (its command is not in the image, or is not a program)",
             update("--args COMMAND"),
         ),
-        _ => ("", String::new()),
+        _ => ("", Advice::default()),
     }
 }

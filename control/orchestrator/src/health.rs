@@ -174,7 +174,10 @@ fn lacks_tasks(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Hea
             format!("volume {} is on {}, which is down", record.name, record.hostname),
             recovery_advice(state, &record.node_id),
         ),
-        None => (cause.to_string(), format!("docker service ps --no-trunc {name}")),
+        None => (
+            cause.to_string(),
+            format!("docker service ps --no-trunc {name}").into(),
+        ),
     };
     let text = format!("service {name} runs {running} of {expected} tasks: {cause}");
     let finding = match running {

@@ -216,11 +216,11 @@ pub fn node_name(node: &Node) -> &str {
     if name.is_empty() { &node.id } else { name }
 }
 
-/// Returns the commands that remove a node that is down, for advice. Swarm refuses to remove a manager.
-/// The commands call the node `name`.
+/// Returns the shell command that removes a node that is down. Swarm refuses to remove a manager.
+/// The command calls the node `name`.
 pub fn node_removal_advice(node: &Node, name: &str) -> String {
     match node.raft_id != 0 && !node.manager_address.is_empty() {
-        true => format!("docker node demote {name}, and then docker node rm {name}"),
+        true => format!("docker node demote {name} && docker node rm {name}"),
         false => format!("docker node rm {name}"),
     }
 }

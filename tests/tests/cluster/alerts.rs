@@ -122,7 +122,7 @@ fn check_alert_ls(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// `skep status`, `doctor`, `explain` and the dashboard show the alert's text and remedy. The metrics have
+/// `skep status`, `doctor`, `explain` and the dashboard show the alert's text and advice. The metrics have
 /// its name.
 fn check_all_views_agree(node: &Node, webhook: &Webhook) -> Result<()> {
     let taken = webhook.received();
@@ -139,7 +139,7 @@ fn check_all_views_agree(node: &Node, webhook: &Webhook) -> Result<()> {
             .with_context(|| format!("no {field}: {alert}"))
     };
     let text = word("text")?;
-    let remedy = word("remedy")?;
+    let command = alert["advice"]["command"].as_str().context("no command")?;
     let series = format!(
         r#"skep_health_issue{{check="service",object="stuck",severity="{}"}} 1"#,
         word("severity")?
@@ -171,7 +171,7 @@ fn check_all_views_agree(node: &Node, webhook: &Webhook) -> Result<()> {
             ("the dashboard", curl(&stream)?),
         ] {
             ensure!(
-                shown.contains(text) && shown.contains(remedy),
+                shown.contains(text) && shown.contains(command),
                 "{source} lacks {alert}: {shown}"
             );
         }

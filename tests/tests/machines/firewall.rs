@@ -31,7 +31,7 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(fixture: &Fixture) -> Re
     let [closed] = closed.as_slice() else {
         anyhow::bail!("{closed:?}");
     };
-    let remedy = closed["remedy"].as_str().unwrap_or_default();
+    let remedy = closed["advice"]["explanation"].as_str().unwrap_or_default();
     let command = remedy.strip_prefix("for the address of each other node: ");
     let command = command.with_context(|| format!("{closed}"))?;
     for other in fixture

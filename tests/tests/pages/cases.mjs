@@ -109,7 +109,7 @@ async function texts({ manager, page, open }) {
   const evil = "<img src=x onerror=alert(1)>";
   const state = swarm(["node1"], [["web", 2]]);
   Object.assign(state.tasks["t0.1"], { state: "failed", message: evil });
-  state.swarm.findings = [{ severity: "error", text: evil, remedy: "docker ps" }];
+  state.swarm.findings = [{ severity: "error", text: evil, advice: { command: "docker ps" } }];
   state.nodes.n0.labels = { [evil]: evil };
   manager.show(state);
   await open();
@@ -200,7 +200,7 @@ async function writes(manager, page, event) {
 /** Waits for a finding that is sent now: all events before it were shown by then. */
 async function arrived(manager, page) {
   const text = `event ${manager.state.at}`;
-  manager.change({ swarm: { ...manager.state.swarm, findings: [{ severity: "warning", text, remedy: "" }] } });
+  manager.change({ swarm: { ...manager.state.swarm, findings: [{ severity: "warning", text, advice: {} }] } });
   await page.locator(".findings").getByText(text).waitFor();
 }
 

@@ -232,10 +232,10 @@ const CRON = {
   ],
 };
 const WHY = [
-  { text: "service shop_web runs 12 of 13 tasks", remedy: "", nodes: [] },
+  { text: "service shop_web runs 12 of 13 tasks", advice: {}, nodes: [] },
   {
     text: "shop_web.6 waits: no node has 4 GiB of free memory",
-    remedy: "docker service update --reserve-memory 1G shop_web",
+    advice: { command: "docker service update --reserve-memory 1G shop_web" },
     nodes: [{ node: "par-1", reasons: [{ text: "1.2 GiB are free", remedy: "" }] }],
   },
 ];

@@ -177,7 +177,7 @@ mod tests {
             check: "node-down".into(),
             severity: Severity::Warning,
             text: "node n3 is down".into(),
-            remedy: String::new(),
+            advice: Default::default(),
             since: None,
             sent: None,
         };

@@ -43,7 +43,7 @@ fn format_explanations(findings: &[Explanation]) -> String {
     let mut lines = Vec::new();
     for finding in findings {
         lines.push(finding.text.clone());
-        lines.extend(fix_line(&finding.remedy, "    "));
+        lines.extend(finding.advice.lines("    "));
         let nodes = &finding.nodes;
         // Show fixes only for the nodes with the fewest problems. Those nodes are listed first.
         let fewest = nodes.first().map_or(0, |node| node.reasons.len());
@@ -76,14 +76,14 @@ mod tests {
     fn reasons_are_grouped_by_node() {
         let reason = json!({"text": "it is drained", "remedy": "docker node update"});
         let response =
-            json!([{"text": "web.1 waits:", "remedy": "", "nodes": [{"node": "n1", "reasons": [reason]}]}]);
+            json!([{"text": "web.1 waits:", "advice": {}, "nodes": [{"node": "n1", "reasons": [reason]}]}]);
         assert_eq!(
             format_explanations(&from_json::<Vec<_>>(response.clone())),
             "web.1 waits:\n    n1: it is drained\n        fix: docker node update"
         );
         let node = response[0]["nodes"][0].clone();
         let many = format_explanations(&from_json::<Vec<_>>(
-            json!([{"text": "web.1 waits:", "remedy": "", "nodes": vec![node; 12]}]),
+            json!([{"text": "web.1 waits:", "advice": {}, "nodes": vec![node; 12]}]),
         ));
         assert!(
             many.ends_with("and 2 more nodes: --format json shows them"),

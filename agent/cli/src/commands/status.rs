@@ -1,4 +1,4 @@
-//! `skep status`: summarises the swarm's health on one screen, with each problem and its remedy. Sets the
+//! `skep status`: summarises the swarm's health on one screen, with each problem and its advice. Sets the
 //! line limit, and chooses the extra rows that `--all` shows. The values come from
 //! `agent/node/src/daemon/status_endpoints.rs`.
 
@@ -78,14 +78,13 @@ fn format_summary(status: &Status, limit: usize) -> String {
     let findings = &status.findings;
     let facts = summary_rows(status);
     let mut lines = vec![headline(status, findings.first())];
-    lines.extend(findings.first().and_then(fix_line));
+    lines.extend(findings.iter().take(1).flat_map(advice_lines));
     let used: usize = lines.iter().chain(&facts).map(|line| wrapped_rows(line)).sum();
     // Reserve two lines: an empty one, and one for "and N more".
     let mut left = limit.saturating_sub(used + 2);
     let mut others = findings.iter().skip(1);
     while let Some(finding) = others.next() {
-        let also = [Some(format!("also: {}", finding.text)), fix_line(finding)];
-        let also: Vec<String> = also.into_iter().flatten().collect();
+        let also = [vec![format!("also: {}", finding.text)], advice_lines(finding)].concat();
         let needed: usize = also.iter().map(|line| wrapped_rows(line)).sum();
         if needed > left {
             lines.push(format!("and {} more: skep status --all", others.len() + 1));
@@ -115,8 +114,8 @@ fn headline(status: &Status, worst: Option<&Finding>) -> String {
     }
 }
 
-fn fix_line(finding: &Finding) -> Option<String> {
-    (!finding.remedy.is_empty()).then(|| format!("    fix: {}", finding.remedy))
+fn advice_lines(finding: &Finding) -> Vec<String> {
+    finding.advice.lines("    ")
 }
 
 fn summary_rows(status: &Status) -> Vec<String> {

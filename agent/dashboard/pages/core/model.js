@@ -177,7 +177,7 @@ export function findings(state, edges) {
       return {
         severity: "warning",
         text: `Packets from ${from} to ${to} are dropped: ${edge.reason || "no reason is known"}`,
-        remedy: `skep flows --verdict dropped --service ${edge.to || edge.from}`,
+        advice: { command: `skep flows --verdict dropped --service ${edge.to || edge.from}` },
       };
     });
   const rank = (finding) => (finding.severity === "error" ? 0 : 1);

@@ -4,6 +4,7 @@
 use skep_docker::core::engine_version;
 use skep_docker::engine::EngineInfo;
 use skep_docker::socket::listen_addresses::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 
 const INSTALL_REMEDY: &str = "install the Docker Engine, for example: apt install docker.io";
@@ -25,14 +26,14 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
         return Finding::error("docker", text, INSTALL_REMEDY);
     }
     if !unit.has_failed {
-        return Finding::error("docker", text, "systemctl start docker");
+        return Finding::error("docker", text, Advice::run("systemctl start docker"));
     }
     let (text, cause) = match &unit.last_log_line {
         Some(line) => (format!("the Docker Engine does not start: {line}"), "that"),
-        None => (text, "see journalctl -u docker"),
+        None => (text, "the error in journalctl -u docker"),
     };
-    let remedy = format!("fix {cause}, then systemctl reset-failed docker && systemctl start docker");
-    Finding::error("docker", text, remedy)
+    let restart = "systemctl reset-failed docker && systemctl start docker";
+    Finding::error("docker", text, Advice::new(format!("fix {cause} first"), restart))
 }
 
 /// Checks that docker commands reach Skep. `is_pre_install` is true if Skep is not installed yet, or if the
@@ -126,12 +127,12 @@ mod tests {
     #[test]
     fn unresponsive_engine_gets_matching_remedy() {
         let remedy = |unit: &UnitStatus| unresponsive("connection refused", unit);
-        assert_eq!(remedy(&UnitStatus::default()).remedy, INSTALL_REMEDY);
+        assert_eq!(remedy(&UnitStatus::default()).advice.explanation, INSTALL_REMEDY);
         let stopped = UnitStatus {
             is_installed: true,
             ..UnitStatus::default()
         };
-        assert_eq!(remedy(&stopped).remedy, "systemctl start docker");
+        assert_eq!(remedy(&stopped).advice.command, "systemctl start docker");
         let refuses = UnitStatus {
             is_installed: true,
             has_failed: true,
@@ -141,7 +142,7 @@ mod tests {
         };
         let found = remedy(&refuses);
         assert!(
-            found.text.ends_with("daemon.json: EOF") && found.remedy.contains("reset-failed"),
+            found.text.ends_with("daemon.json: EOF") && found.advice.command.contains("reset-failed"),
             "{found:?}"
         );
     }
@@ -153,7 +154,9 @@ mod tests {
             ..ListenConfig::default()
         };
         let found = check_socket(&listening, false);
-        assert!(found[0].text.contains("tcp://0.0.0.0:2375") && found[0].remedy.contains("ssh://"));
+        assert!(
+            found[0].text.contains("tcp://0.0.0.0:2375") && found[0].advice.explanation.contains("ssh://")
+        );
         assert!(check_socket(&ListenConfig::default(), true).is_empty());
     }
 

@@ -270,7 +270,7 @@ mod tests {
             "{found:?}"
         );
         assert_eq!(
-            found.remedy,
+            found.advice.explanation,
             "iptables -I INPUT -s 10.0.0.2,10.0.0.3 -p tcp -m multiport --dports 2377 -j ACCEPT && \
              iptables -I INPUT -s 10.0.0.2,10.0.0.3 -p udp -m multiport --dports 4789,7946 -j ACCEPT"
         );
@@ -280,7 +280,7 @@ mod tests {
             ..facts(&closed, json!({}))
         };
         assert_eq!(
-            only(&alone).remedy,
+            only(&alone).advice.explanation,
             "for the address of each other node: iptables -I INPUT -s ADDRESS -p udp -m multiport --dports 4789 -j ACCEPT"
         );
     }
@@ -293,7 +293,7 @@ mod tests {
             ..facts(include_str!("recorded/ufw.txt"), json!({}))
         });
         assert_eq!(
-            ufw.remedy,
+            ufw.advice.explanation,
             "for node in 10.0.0.2 10.0.0.3; do ufw allow from $node to any port 2377 proto tcp && \
              ufw allow from $node to any port 4789,7946 proto udp; done"
         );
@@ -303,7 +303,10 @@ mod tests {
             peers: vec![Ipv4Addr::new(10, 0, 0, 2)],
             ..facts(DOCKER, firewalld)
         });
-        let remedies: Vec<&str> = found.iter().map(|finding| finding.remedy.as_str()).collect();
+        let remedies: Vec<&str> = found
+            .iter()
+            .map(|finding| finding.advice.explanation.as_str())
+            .collect();
         let expected = [
             "firewall-cmd --permanent --zone=public --add-rich-rule=\"rule family=ipv4 source address=10.0.0.2 port port=4789 protocol=udp accept\" && firewall-cmd --reload",
             TRUST_INTERFACES_COMMAND,
@@ -327,12 +330,12 @@ mod tests {
             ports: vec![("tcp", 22)],
             ..facts(include_str!("recorded/ufw.txt"), ruleset)
         };
-        let remedy = check_ports(&host).unwrap().remedy;
+        let remedy = check_ports(&host).unwrap().advice.explanation;
         assert!(remedy.starts_with("add to table inet mine "), "{remedy}");
 
         // The other variant of iptables drops the packet.
         host.saved.push("*filter\n:INPUT DROP [0:0]\nCOMMIT".to_string());
-        let remedy = check_ports(&host).unwrap().remedy;
+        let remedy = check_ports(&host).unwrap().advice.explanation;
         assert!(!remedy.contains("ufw"), "{remedy}");
     }
 
@@ -357,9 +360,10 @@ mod tests {
         let names: Vec<&str> = found.iter().map(|finding| finding.id.as_str()).collect();
         assert_eq!(names, ["firewall-ports", "firewall-forward", "firewall-dns"]);
         assert!(
-            found[2].remedy.contains("table inet filter")
+            found[2].advice.explanation.contains("table inet filter")
                 && found[2]
-                    .remedy
+                    .advice
+                    .explanation
                     .ends_with("iifname \"skep*\" ip daddr 169.254.1.53 accept"),
             "{found:?}"
         );

@@ -42,7 +42,10 @@ mod tests {
                 .ends_with("chain first in nftables table ip crowdsec"),
             "{finding:?}"
         );
-        assert_eq!(found("prerouting", "docker-bridges").unwrap().remedy, SKEP_BAN);
+        assert_eq!(
+            found("prerouting", "docker-bridges").unwrap().advice.explanation,
+            SKEP_BAN
+        );
     }
 
     #[test]

@@ -71,7 +71,7 @@ mod tests {
             {"chain": {"family": "inet", "table": "mine", "name": "c", "type": "filter", "hook": hook, "policy": "drop"}},
             {"rule": {"family": "inet", "table": "mine", "chain": "c", "expr": expr}},
         ]});
-        check(&ruleset, "eth0").map(|finding| finding.remedy)
+        check(&ruleset, "eth0").map(|finding| finding.advice.explanation)
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use skep_host::core::disk_space::DiskSpace;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 
 /// The min free disk space. With less, the next image may not fit.
@@ -150,7 +151,7 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
         let text = format!(
             "the kernel tracks {used} connections and can track {limit}: it drops new ones when the table is full"
         );
-        let remedy = format!("sysctl -w net.netfilter.nf_conntrack_max={}", limit * 4);
+        let remedy = Advice::run(format!("sysctl -w net.netfilter.nf_conntrack_max={}", limit * 4));
         found.push(Finding::warning("conntrack", text, remedy));
     }
     found.extend(facts.neighbours.iter().copied().filter_map(check_neighbours));
@@ -172,7 +173,11 @@ fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> 
          local network cannot be reached"
     );
     let setting = format!("net.{family}.neigh.default.gc_thresh");
-    let remedy = format!("sysctl -w {setting}2={} {setting}3={}", limit * 4, limit * 8);
+    let remedy = Advice::run(format!(
+        "sysctl -w {setting}2={} {setting}3={}",
+        limit * 4,
+        limit * 8
+    ));
     (used * 100 >= limit * TABLE_FULL_PERCENT).then(|| Finding::warning("neighbours", text, remedy))
 }
 
@@ -193,7 +198,7 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
             "packets from {} are dropped on {interface}: the return route uses another interface, and rp_filter is strict",
             names.join(", ")
         );
-        let remedy = format!("sysctl -w net.ipv4.conf.{interface}.rp_filter=2");
+        let remedy = Advice::run(format!("sysctl -w net.ipv4.conf.{interface}.rp_filter=2"));
         found.push(Finding::error("rp-filter", text, remedy));
     }
     found
@@ -270,7 +275,8 @@ mod tests {
         };
         assert!(
             only(&crowded)
-                .remedy
+                .advice
+                .command
                 .ends_with("net.ipv6.neigh.default.gc_thresh3=8192")
         );
         let no_vxlan = Facts {
@@ -282,7 +288,7 @@ mod tests {
             refused_rules: Some("Could not process rule: No such file or directory".to_string()),
             ..healthy()
         };
-        assert!(only(&upgraded).remedy.starts_with("reboot"));
+        assert!(only(&upgraded).advice.explanation.starts_with("reboot"));
     }
 
     #[test]

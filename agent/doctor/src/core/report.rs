@@ -49,8 +49,8 @@ pub fn render(findings: &[Finding]) -> String {
     for finding in findings {
         let severity = finding.severity.as_str();
         text.push_str(&format!("{severity} {}: {}\n", finding.id, finding.text));
-        if !finding.remedy.is_empty() {
-            text.push_str(&format!("    fix: {}\n", finding.remedy));
+        for line in finding.advice.lines("    ") {
+            text.push_str(&format!("{line}\n"));
         }
     }
     text

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skep_host::io::systemd::property;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use tokio::time::timeout;
 
@@ -22,8 +23,9 @@ async fn check_state(query: impl Future<Output = anyhow::Result<String>>) -> Opt
     let state = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
     let state = state.inspect_err(|error| tracing::debug!("the state of the backup is unknown: {error:#}"));
     let text = "the last nightly backup on this node failed";
-    let remedy = "journalctl -u skep-backup shows why; then run systemctl start skep-backup";
-    (state.ok()? == "failed").then(|| Finding::warning("backup", text, remedy))
+    let explanation = "fix the error in journalctl -u skep-backup, and repeat the backup";
+    let advice = Advice::new(explanation, "systemctl start skep-backup");
+    (state.ok()? == "failed").then(|| Finding::warning("backup", text, advice))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use skep_host::core::node_addresses::is_local_address;
 use skep_host::io::system;
 use skep_manager::ControlError;
 use skep_manager::state_dir::list_retained;
+use skep_model::api::advice::Advice;
 use skep_model::api::agent_report::{AgentReport, MemberInfo};
 use skep_model::api::finding::Finding;
 use skep_network::connectivity::core::messages::data_path_port;
@@ -51,7 +52,7 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
         State::Locked(_) => vec![Finding::error(
             "locked",
             "the manager of this node is locked",
-            "docker swarm unlock",
+            Advice::run("docker swarm unlock"),
         )],
         State::Broken(error, _) => vec![Finding::error("stored-state", error, RECOVERY_REMEDY)],
         State::Member(channels) => member_findings(&daemon.context, channels),
@@ -60,7 +61,7 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
     found.extend(damaged_files(&daemon.context).iter().map(|path| {
         let path = path.display();
         let text = format!("a file was damaged and has been replaced; it is kept as {path}");
-        Finding::warning("damaged-file", text, format!("rm {path}"))
+        Finding::warning("damaged-file", text, Advice::run(format!("rm '{path}'")))
     }));
     found.extend(
         in_place(|| list_retained(&daemon.context.state_dir))
@@ -70,10 +71,9 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
                 let text = format!(
                     "the swarm continued without what this manager had stored, which is kept in {path}"
                 );
-                let remedy = format!(
-                    "rm -r {path}, if you do not need it; docs/guides/disaster-recovery.md explains how to go back to it"
-                );
-                Finding::warning("retained-data", text, remedy)
+                let explanation = "docs/guides/disaster-recovery.md explains how to go back to it. If you do not need it, remove it";
+                let advice = Advice::new(explanation, format!("rm -r '{path}'"));
+                Finding::warning("retained-data", text, advice.giving_up("the changes that only this manager had"))
             }),
     );
     found
@@ -150,7 +150,11 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Fin
             "this node assumes NAT and sends from {}, but an interface now has its advertised address {}",
             nat.local, nat.public
         );
-        found.push(Finding::warning("nat", text, "systemctl restart skep"));
+        found.push(Finding::warning(
+            "nat",
+            text,
+            Advice::run("systemctl restart skep"),
+        ));
     }
     found.extend(manager_findings(channels));
     found.extend(warnings::findings(channels));

@@ -113,7 +113,7 @@ fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) 
     let findings = status.findings.iter().map(|finding| dashboard_events::Finding {
         severity: finding.severity,
         text: finding.text.clone(),
-        remedy: finding.remedy.clone(),
+        advice: finding.advice.clone(),
     });
     dashboard_events::Swarm {
         id: state

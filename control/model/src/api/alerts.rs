@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::advice::Advice;
 use super::finding::Severity;
 
 /// The response to `POST /skep/alert/test`.
@@ -41,7 +42,7 @@ pub struct AlertRow {
     pub check: String,
     pub severity: Severity,
     pub text: String,
-    pub remedy: String,
+    pub advice: Advice,
     /// When the issue began, in RFC 3339. `None` if it has only just begun.
     pub since: Option<String>,
     /// When the alert was sent, in RFC 3339. `None` if it has not been sent yet.

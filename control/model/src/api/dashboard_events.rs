@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::advice::Advice;
 use super::finding::Severity;
 use crate::{ClusterId, Labels, NetworkId, NodeId, ServiceId, UpdateState};
 
@@ -39,7 +40,7 @@ pub struct Swarm {
 pub struct Finding {
     pub severity: Severity,
     pub text: String,
-    pub remedy: String,
+    pub advice: Advice,
 }
 
 #[derive(Debug, Serialize)]

@@ -1,7 +1,9 @@
-//! A finding is a problem that a check found. It has a severity, a one-sentence description and a remedy. The
+//! A finding is a problem that a check found. It has a severity, a one-sentence description and advice. The
 //! swarm's rules (`control/orchestrator/src/health.rs`), the agent and `skep doctor` all report findings.
 
 use serde::{Deserialize, Serialize};
+
+use super::advice::Advice;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -29,8 +31,9 @@ pub struct Finding {
     pub severity: Severity,
     /// Says what is wrong and where, in one sentence without a full stop.
     pub text: String,
-    /// A command or advice that fixes the problem. Empty if nothing can be done.
-    pub remedy: String,
+    /// Empty if nothing can be done.
+    #[serde(default)]
+    pub advice: Advice,
     /// This node's blocked ports. Empty unless the finding is about blocked ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
@@ -73,26 +76,26 @@ pub fn health(findings: &[Finding]) -> Health {
 
 impl Finding {
     pub fn to_line(&self) -> String {
-        match self.remedy.as_str() {
-            "" => self.text.clone(),
-            remedy => format!("{}: {remedy}", self.text),
+        match self.advice.is_empty() {
+            true => self.text.clone(),
+            false => format!("{}: {}", self.text, self.advice),
         }
     }
 
-    pub fn error(id: &str, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    pub fn error(id: &str, text: impl Into<String>, advice: impl Into<Advice>) -> Finding {
         Finding {
             id: id.to_string(),
             severity: Severity::Error,
             text: text.into(),
-            remedy: remedy.into(),
+            advice: advice.into(),
             ports: Vec::new(),
         }
     }
 
-    pub fn warning(id: &str, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    pub fn warning(id: &str, text: impl Into<String>, advice: impl Into<Advice>) -> Finding {
         Finding {
             severity: Severity::Warning,
-            ..Finding::error(id, text, remedy)
+            ..Finding::error(id, text, advice)
         }
     }
 }

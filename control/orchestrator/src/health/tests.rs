@@ -269,14 +269,14 @@ fn reports_unreachable_manager() {
 
 #[test]
 fn a_lost_manager_is_demoted_before_its_removal() {
-    let remedy = |node| node_is_down(&node).unwrap().finding.remedy;
+    let remedy = |node| node_is_down(&node).unwrap().finding.advice.to_string();
     let manager = node(3, NodeState::Down);
     let worker = Node {
         raft_id: 0,
         ..manager.clone()
     };
     assert!(remedy(worker).ends_with(": docker node rm n3"));
-    assert!(remedy(manager).ends_with(": docker node demote n3, and then docker node rm n3"));
+    assert!(remedy(manager).ends_with(": docker node demote n3 && docker node rm n3"));
 }
 
 #[test]

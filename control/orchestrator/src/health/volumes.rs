@@ -44,7 +44,7 @@ fn blocked_finding(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, n
     Finding::error(
         "volume-data",
         text,
-        candidates::remedy(group, record, reason, Some(now)),
+        candidates::advice(group, record, reason, Some(now)),
     )
 }
 

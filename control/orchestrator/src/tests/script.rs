@@ -172,7 +172,7 @@ fn explained(world: &World, name: &str) -> String {
     };
     let mut text = String::new();
     for explanation in explanations {
-        text.push_str(&format!("{} [{}]\n", explanation.text, explanation.remedy));
+        text.push_str(&format!("{} [{}]\n", explanation.text, explanation.advice));
         for node in explanation.nodes {
             for reason in node.reasons {
                 text.push_str(&format!("  {}: {} [{}]\n", node.node, reason.text, reason.remedy));

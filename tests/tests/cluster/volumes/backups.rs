@@ -46,8 +46,10 @@ pub fn wait_for_text(words: &str, query: impl Fn() -> Result<String>) -> Result<
     found.map(drop)
 }
 
+/// Returns all problems with their advice. Without `--all`, only those that fit on one screen are printed.
 pub fn status(node: &Node) -> Result<String> {
-    Ok(node.skep_output(&["status"])?.stdout)
+    let output = node.skep_output(&["status", "--all"])?.stdout;
+    Ok(output.split("\n\n").next().unwrap_or_default().to_string())
 }
 
 /// Writes the password that `skep volume backup on` has shown into a file that all nodes can read, and

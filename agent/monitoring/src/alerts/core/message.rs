@@ -3,6 +3,7 @@
 
 use serde::Serialize;
 use skep_common::time_format::format_time;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Severity;
 
 use super::tracker::{DueAlerts, TrackedIssue};
@@ -28,7 +29,7 @@ pub struct Alert {
     pub check: String,
     pub severity: Severity,
     pub text: String,
-    pub remedy: String,
+    pub advice: Advice,
     /// When the issue began, in RFC 3339.
     pub since: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,7 +78,7 @@ fn alert((key, issue): &(String, TrackedIssue), state: State) -> Alert {
         check: finding.id.clone(),
         severity: finding.severity,
         text: finding.text.clone(),
-        remedy: finding.remedy.clone(),
+        advice: finding.advice.clone(),
         since: format_time(issue.since),
         ended: issue
             .gone_at
@@ -89,10 +90,10 @@ fn alert((key, issue): &(String, TrackedIssue), state: State) -> Alert {
 fn format_line(alert: &Alert) -> String {
     match &alert.ended {
         Some(ended) => format!("Resolved: {} (from {} to {ended})", alert.text, alert.since),
-        None => format!(
-            "Alert: {} (since {})\n    fix: {}",
-            alert.text, alert.since, alert.remedy
-        ),
+        None => {
+            let headline = format!("Alert: {} (since {})", alert.text, alert.since);
+            [vec![headline], alert.advice.lines("    ")].concat().join("\n")
+        }
     }
 }
 

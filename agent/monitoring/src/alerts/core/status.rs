@@ -51,7 +51,7 @@ fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
         check: finding.id.clone(),
         severity: finding.severity,
         text: finding.text.clone(),
-        remedy: finding.remedy.clone(),
+        advice: finding.advice.clone(),
         since: issue.map(|issue| format_time(issue.since)),
         sent: issue.and_then(|issue| issue.sent_at).map(format_time),
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_orchestrator::health::HealthIssue;
 
@@ -207,7 +208,7 @@ impl AlertTracker {
             issue.gone_at = None;
             if issue.sent_at.is_none() {
                 issue.finding.text.clear();
-                issue.finding.remedy.clear();
+                issue.finding.advice = Advice::default();
             }
         }
         state

@@ -265,7 +265,7 @@ impl Tester<'_> {
                     .iter()
                     .filter(|finding| !old.findings.contains(finding))
                 {
-                    tracing::warn!(remedy = finding.remedy, "{}", finding.text);
+                    tracing::warn!(advice = %finding.advice, "{}", finding.text);
                 }
                 *old = Arc::new(report);
             }

@@ -453,7 +453,7 @@ impl Model {
         findings
             .retain(|finding| ["volume-data", "volume-failover", "service"].contains(&finding.id.as_str()));
         for finding in &findings {
-            if self.run_command(&finding.remedy, candidate) {
+            if self.run_command(&finding.advice.to_string(), candidate) {
                 return true;
             }
         }

@@ -2,6 +2,7 @@
 //! `plan/volume_moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its
 //! copy, and the tasks start there. When the source comes back, it keeps its newer data under another name.
 
+use skep_model::api::advice::Advice;
 use skep_model::*;
 
 use crate::state::{By, ClusterState, node_name, node_removal_advice};
@@ -64,20 +65,20 @@ fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> impl Iterator
 }
 
 /// Returns advice on how to recover a volume of the node, if its host has rejoined with the data.
-fn rejoin_advice(state: &ClusterState, node_id: &NodeId) -> Option<String> {
+fn rejoin_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
         let volume = candidates::reference(state, record);
         let node = candidates::node_reference(state, &replica.node_id);
-        Some(format!(
-            "its host has joined again with the data of {}: skep volume choose {volume} node:{node}",
-            record.name
+        Some(Advice::new(
+            format!("its host has joined again with the data of {}", record.name),
+            format!("skep volume choose {volume} node:{node}"),
         ))
     })
 }
 
-/// Returns advice for users on how to recover while a node with data is down.
-pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> String {
+/// Returns advice for users on how to recover while a node is down.
+pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
     let name = candidates::node_reference(state, node_id);
     if let Some(advice) = rejoin_advice(state, node_id) {
         return advice;
@@ -88,30 +89,34 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> String {
         let record = volumes_on(state, node_id).find(|record| first.volumes.contains(&record.name));
         if let Some(record) = record.filter(|_| is_stuck && !state.may_run(node_id)) {
             let command = candidates::choose_command(&VolumeGroup::for_volume(state, record), record, None);
-            return format!("start {name} again, or let the standby node take the tasks; or run {command}");
+            return format!("start {name} again, or let the standby node take the tasks; or run {command}")
+                .into();
         }
-        return format!(
-            "start {name} again; or, if it stays off, fail over to the standby and lose the writes since its last sync: skep volume failover --from {name}"
-        );
+        let explanation = format!("start {name} again; or, if it stays off, fail over to the standby");
+        return Advice::new(explanation, format!("skep volume failover --from {name}"))
+            .giving_up("the writes since its last sync");
     }
     let (saved, unsaved): (Vec<_>, Vec<_>) =
         volumes_on(state, node_id).partition(|record| lookup::is_protected(state, record));
-    let data = match (saved.is_empty(), unsaved.is_empty()) {
-        (true, _) => "empty volumes, and give up the data".to_string(),
-        (false, true) => "the newest backups, and lose later writes".to_string(),
+    let (step, loss) = match (saved.is_empty(), unsaved.is_empty()) {
+        (true, true) => ("remove it", "the data on that node".to_string()),
+        (true, false) => ("go on with empty volumes", "the data".to_string()),
+        (false, true) => ("go on with the newest backups", "later writes".to_string()),
         (false, false) => {
             let names: Vec<&str> = unsaved.iter().map(|record| record.name.as_str()).collect();
-            format!(
-                "the newest backups, and lose later writes and the data of {}",
-                names.join(", ")
-            )
+            let loss = format!("later writes and the data of {}", names.join(", "));
+            ("go on with the newest backups", loss)
         }
     };
     let removal = state.nodes.get(node_id).map_or_else(
         || format!("docker node rm {name}"),
         |node| node_removal_advice(node, name),
     );
-    format!("start {name} again; or, if it is lost for good, go on with {data}: {removal}")
+    Advice::new(
+        format!("start {name} again; or, if it is lost for good, {step}"),
+        removal,
+    )
+    .giving_up(loss)
 }
 
 /// Builds the failover of these volumes and of the others in their group. The returned move has no id yet.

@@ -1,6 +1,7 @@
 //! Explains to users why the tasks of a volume are waiting, and lists the data that `skep volume choose`
 //! offers.
 
+use skep_model::api::advice::Advice;
 use skep_model::*;
 
 use super::group::VolumeGroup;
@@ -154,20 +155,24 @@ pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> S
     }
 }
 
-/// Returns the command that the user can run to unblock the tasks.
-pub fn remedy(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: Option<Timestamp>) -> String {
+/// Says how to unblock the tasks. The advice has no command if the user must choose between candidates.
+pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: Option<Timestamp>) -> Advice {
     let state = group.state;
     match reason {
-        Reason::Split(other) if !state.may_run(&other.node_id) => choose_command(group, other, now),
+        Reason::Split(other) if !state.may_run(&other.node_id) => choose_command(group, other, now).into(),
         Reason::Split(other) if state.may_run(&record.node_id) && !record.state().is_unavailable() => {
             let [from, to] = [record, other].map(|record| node_reference(state, &record.node_id));
-            format!("skep volume move {} --from {from} --to {to}", record.name)
+            Advice::run(format!(
+                "skep volume move {} --from {from} --to {to}",
+                record.name
+            ))
         }
-        Reason::NoFreeNode => format!(
-            "docker swarm join on another host; or give up the backup, and share the other volume: skep volume choose {} empty",
-            reference(state, record)
-        ),
-        _ => choose_command(group, record, now),
+        Reason::NoFreeNode => Advice::new(
+            "docker swarm join on another host; or share the other volume",
+            format!("skep volume choose {} empty", reference(state, record)),
+        )
+        .giving_up("the backup"),
+        _ => choose_command(group, record, now).into(),
     }
 }
 
@@ -206,5 +211,5 @@ pub fn choose_command(group: &VolumeGroup, record: &VolumeRecord, now: Option<Ti
 /// Returns the error message of a waiting task.
 pub fn error(group: &VolumeGroup, record: &VolumeRecord, reason: Reason) -> String {
     let problem = problem(group.state, record, reason);
-    format!("{problem}. Run {}", remedy(group, record, reason, None))
+    format!("{problem}. Run {}", advice(group, record, reason, None))
 }

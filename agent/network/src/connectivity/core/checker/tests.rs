@@ -174,7 +174,11 @@ fn both_ends_report_closed_port_until_it_opens() {
     );
     let remedy =
         "open UDP 4789 from 10.0.0.1 and 10.0.0.2 on host3. sudo skep doctor there names the command";
-    assert!(here[0].remedy.starts_with(remedy), "{}", here[0].remedy);
+    assert!(
+        here[0].advice.explanation.starts_with(remedy),
+        "{}",
+        here[0].advice.explanation
+    );
     // The text stays the same for as long as the fault lasts.
     for _ in 0..60 {
         net.run(seconds(1), closed);
@@ -307,7 +311,7 @@ fn formats_other_faults() {
     let found = hosts.findings(&path_faults.chain(others).collect());
     let lines: Vec<String> = found
         .iter()
-        .map(|f| format!("{}: {}: {}", f.id, f.text, f.remedy))
+        .map(|f| format!("{}: {}: {}", f.id, f.text, f.advice.explanation))
         .collect();
     assert!(lines[0].contains("and 5 more"), "{}", lines[0]);
     assert!(
