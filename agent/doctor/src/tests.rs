@@ -57,14 +57,7 @@ fn docs_explain_every_finding() {
     for member in std::fs::read_dir(root.join("agent")).unwrap() {
         all_names(&member.unwrap().path().join("src"), &mut found);
     }
-    for rules in [
-        "control/orchestrator/src/health.rs",
-        "control/orchestrator/src/health/claims.rs",
-        "control/orchestrator/src/health/replication.rs",
-        "control/orchestrator/src/health/volumes.rs",
-    ] {
-        found.extend(names(&std::fs::read_to_string(root.join(rules)).unwrap()));
-    }
+    all_names(&root.join("control/orchestrator/src/conditions"), &mut found);
     assert!(found.contains("bpffs") && found.contains("network"), "{found:?}");
     let page = std::fs::read_to_string(root.join("docs/reference/troubleshooting.md")).unwrap();
     assert_eq!(explained(&page), found);

@@ -1,36 +1,32 @@
 //! Sends alerts about health issues in the swarm to the user's webhook (`skep alert on`).
-//! `control/orchestrator/src/health.rs` defines the issues, `alerts/core/tracker.rs` decides when to send an
-//! alert, and `alerts/core/message.rs` builds the message.
+//! `control/orchestrator/src/conditions.rs` finds the issues, `alerts/core/tracker.rs` decides when to send
+//! an alert, and `alerts/core/message.rs` builds the message.
 //!
 //! Only the leader sends alerts. It records the sent alerts in the swarm (`alerts/core/webhook.rs`), so the
 //! next leader does not repeat them. An alert is sent twice only if the leader dies after sending it and
 //! before recording it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use serde_json::json;
-use skep_api::{ApiError, fetch_node_usage};
+use skep_api::ApiError;
 use skep_host::error_format::chain;
 use skep_manager::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::{Change, NodeId, SecretOrConfigId, SecretOrConfigKind, UpdateSecretOrConfig};
-use skep_orchestrator::health::{Disks, HealthIssue, Observations, find};
+use skep_orchestrator::conditions::{Evidence, HealthIssue, evaluate, issues};
 use skep_orchestrator::state::{ClusterState, node_name};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use self::core::message::{message, test_message};
 use self::core::status::alert_status;
 use self::core::tracker::AlertTracker;
 use self::core::webhook::{SENT_LABEL, StoredAlerts, host, stored_alerts};
-use crate::data_sources::HostContext;
+use crate::data_sources::{HostContext, NodeContext};
 use crate::health;
-use crate::stats::disks;
 
 pub mod core;
 mod io;
@@ -40,19 +36,17 @@ mod io;
 const POLL_INTERVAL_DIVISOR: u32 = 24;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// All nodes' disks are polled every `alert delay / DISK_POLL_INTERVAL_DIVISOR`, capped at the limit below.
-const DISK_POLL_INTERVAL_DIVISOR: u32 = 2;
-const MAX_DISK_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Max nodes queried concurrently.
-const MAX_CONCURRENT_QUERIES: usize = 16;
 
 /// Sends alerts whenever this node is the leader. Never returns.
-pub async fn run(host_context: HostContext, node_id: NodeId, manager: watch::Receiver<Option<Arc<Manager>>>) {
-    run_while_leader(manager, |manager| run_as_leader(&host_context, &node_id, manager)).await;
+pub async fn run(host_context: HostContext, context: NodeContext) {
+    run_while_leader(context.manager.clone(), |manager| {
+        run_as_leader(&host_context, &context, manager)
+    })
+    .await;
 }
 
 /// Sends alerts until the manager stops. While alerts are off, only waits for them to be turned on.
-async fn run_as_leader(host_context: &HostContext, node_id: &NodeId, manager: Arc<Manager>) {
+async fn run_as_leader(host_context: &HostContext, context: &NodeContext, manager: Arc<Manager>) {
     let mut states = manager.state();
     loop {
         let is_on = |state: &Arc<ClusterState>| stored_alerts(state).is_some();
@@ -62,13 +56,11 @@ async fn run_as_leader(host_context: &HostContext, node_id: &NodeId, manager: Ar
         if let Some(stored) = on {
             let alerter = Alerter {
                 host_context,
-                node_id,
+                context,
                 manager: &manager,
                 secret_id: stored.secret.id.clone(),
                 tracker: stored.tracker.clone(),
                 cache: health::Cache::default(),
-                disks: BTreeMap::new(),
-                disks_polled_at: None,
             };
             alerter.run().await;
         }
@@ -78,15 +70,12 @@ async fn run_as_leader(host_context: &HostContext, node_id: &NodeId, manager: Ar
 /// Watches the swarm for one webhook.
 struct Alerter<'a> {
     host_context: &'a HostContext,
-    node_id: &'a NodeId,
+    context: &'a NodeContext,
     manager: &'a Manager,
     /// Id of the secret that holds the webhook.
     secret_id: SecretOrConfigId,
     tracker: AlertTracker,
     cache: health::Cache,
-    /// The last known disk usage of each node, by node id.
-    disks: BTreeMap<NodeId, Disks>,
-    disks_polled_at: Option<Instant>,
 }
 
 impl Alerter<'_> {
@@ -107,19 +96,13 @@ impl Alerter<'_> {
     async fn evaluate(&mut self, state: &Arc<ClusterState>, stored: &StoredAlerts) {
         let delay = stored.webhook.after;
         let now = self.host_context.clock.now_s();
-        let disk_poll_interval =
-            (alert_delay(stored) / DISK_POLL_INTERVAL_DIVISOR).min(MAX_DISK_POLL_INTERVAL);
-        if self
-            .disks_polled_at
-            .is_none_or(|at| at.elapsed() >= disk_poll_interval)
-        {
-            let polled = query_disks(self.host_context, self.node_id, self.manager, state).await;
-            merge_disks(&mut self.disks, polled, |id| state.nodes.contains_key(id));
-            self.disks_polled_at = Some(Instant::now());
+        let evidence = health::gather_evidence(self.context, self.manager, state, &mut self.cache, now);
+        // Stale evidence would hide all issues, and their alerts would be resolved by mistake.
+        if evidence.is_stale {
+            return;
         }
-        let mut facts = health::gather_facts(self.manager, state, &mut self.cache, now);
-        facts.disks.clone_from(&self.disks);
-        self.tracker.observe(alertable_issues(state, &facts), now, delay);
+        self.tracker
+            .observe(alertable_issues(state, &evidence), now, delay);
         if let Some(due) = self.tracker.due(now, delay) {
             let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
             match io::post(&stored.webhook, &message(&due, swarm)).await {
@@ -146,40 +129,9 @@ fn alert_delay(stored: &StoredAlerts) -> Duration {
     Duration::from_secs(stored.webhook.after.unsigned_abs())
 }
 
-fn alertable_issues(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
-    let found = find(state, facts).into_iter();
+fn alertable_issues(state: &ClusterState, evidence: &Evidence) -> Vec<HealthIssue> {
+    let found = issues(&evaluate(state, evidence)).into_iter();
     found.filter(|issue| !issue.is_minor).collect()
-}
-
-async fn query_disks(
-    host_context: &HostContext,
-    local_id: &NodeId,
-    manager: &Manager,
-    state: &ClusterState,
-) -> BTreeMap<NodeId, Disks> {
-    let ready = state.ready_nodes();
-    let queries: Vec<_> = ready
-        .map(|node| async {
-            let disks = match node.id == local_id {
-                true => disks(host_context).await,
-                false => fetch_node_usage(manager, &node.id).await?.host.disks,
-            };
-            Some((node.id.clone(), disks))
-        })
-        .collect();
-    let found = stream::iter(queries).buffer_unordered(MAX_CONCURRENT_QUERIES);
-    found.filter_map(|result| async { result }).collect().await
-}
-
-/// Merges newly `polled` disk usage into `known`, and drops the nodes that no longer exist. A node that did
-/// not respond keeps its last measurement, so that an alert about its full disk is not resolved by mistake.
-fn merge_disks(
-    known: &mut BTreeMap<NodeId, Disks>,
-    polled: BTreeMap<NodeId, Disks>,
-    exists: impl Fn(&NodeId) -> bool,
-) {
-    known.extend(polled);
-    known.retain(|id, _| exists(id));
 }
 
 async fn store_alert_state(
@@ -205,11 +157,11 @@ async fn store_alert_state(
 }
 
 /// Returns the status for `skep alert ls`.
-pub async fn list(manager: &Manager, now: i64) -> Result<AlertStatus, ControlError> {
+pub async fn list(context: &NodeContext, manager: &Manager, now: i64) -> Result<AlertStatus, ControlError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
-    let facts = health::gather_facts(manager, &state, &mut health::Cache::default(), now);
-    Ok(alert_status(&state, alertable_issues(&state, &facts)))
+    let evidence = health::gather_evidence(context, manager, &state, &mut health::Cache::default(), now);
+    Ok(alert_status(&state, alertable_issues(&state, &evidence)))
 }
 
 /// Sends a test message from this node, and returns the server's response.
@@ -230,25 +182,5 @@ pub async fn send_test(manager: &Manager, node_id: &NodeId) -> Result<AlertTest,
     match io::post(&webhook, &test_message(swarm, node)).await {
         Ok(response) => Ok(AlertTest { server, response }),
         Err(error) => Err(refused(502, format!("{server}: {}", chain(&error)))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use skep_model::DiskUsageStats;
-
-    use super::*;
-
-    fn node(id: &str, available: u64) -> (NodeId, Disks) {
-        let disk = DiskUsageStats { size: 100, available };
-        (id.into(), Disks::from([("/".to_string(), disk)]))
-    }
-
-    #[test]
-    fn a_node_that_misses_a_poll_keeps_its_disks() {
-        let mut known = BTreeMap::from([node("silent", 1), node("cleaned", 1), node("removed", 1)]);
-        let polled = BTreeMap::from([node("cleaned", 50)]);
-        merge_disks(&mut known, polled, |id| id.as_str() != "removed");
-        assert_eq!(known, BTreeMap::from([node("silent", 1), node("cleaned", 50)]));
     }
 }

@@ -1,48 +1,110 @@
-//! Collects the facts for the health rules of `control/orchestrator/src/health.rs`, and lists the health
-//! issues that this node knows of.
+//! Gathers the evidence for the conditions of `control/orchestrator/src/conditions.rs`, and lists the health
+//! issues that this node shows.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use skep_acme::core::domain_sets::routing_table;
-use skep_acme::core::inventory::{Inventory, ParseCache, read_inventory};
+use skep_acme::core::inventory::{Inventory, Order, ParseCache, read_inventory};
 use skep_acme::core::names::title;
 use skep_manager::Manager;
-use skep_model::NodeId;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
+use skep_model::{FullDisk, NodeId};
+use skep_network::Network;
+use skep_orchestrator::conditions::{Certificate, Evidence, HealthIssue, Holder, fullest_disk};
 use skep_orchestrator::gateway::gateway;
-use skep_orchestrator::health::{Certificate, HealthIssue, Observations, find};
 use skep_orchestrator::state::ClusterState;
 use skep_routing::table::Table;
+use tokio::time::sleep;
 
-use crate::alerts::core::status::recorded_issues;
+use crate::alerts::core::status::alert_channel;
+use crate::data_sources::{HostContext, NodeContext};
+use crate::stats::disks;
 
 /// Max number of down nodes that are listed by name. The rest are only counted.
 const MAX_LISTED_NODES: usize = 5;
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Parse results that [`gather_facts`] reuses between calls.
+/// Parse results that [`gather_evidence`] reuses between calls.
 #[derive(Default)]
 pub struct Cache {
     certificates: ParseCache,
     routes: Option<Table>,
 }
 
-/// Gathers the facts that every manager has. Disks are not measured. `now` is in Unix seconds.
-pub fn gather_facts(manager: &Manager, state: &ClusterState, cache: &mut Cache, now: i64) -> Observations {
+/// Gathers the evidence on a manager. `now` is in Unix seconds.
+pub fn gather_evidence(
+    context: &NodeContext,
+    manager: &Manager,
+    state: &ClusterState,
+    cache: &mut Cache,
+    now: i64,
+) -> Evidence {
     let raft_ids = state.nodes.values().map(|node| node.raft_id);
     // Without a gateway, certificates are unused and cannot cause health issues.
     let inventory = gateway(state).map_or_else(Inventory::default, |_| {
         read_inventory(state, &mut cache.certificates)
     });
     cache.routes = gateway(state).and_then(|_| routing_table(state, cache.routes.as_ref()));
-    Observations {
+    let is_stale = manager.leader().borrow().is_none();
+    Evidence {
         now,
+        is_stale,
         reachable_managers: raft_ids
             .filter(|id| *id != 0 && manager.is_reachable(*id))
             .collect(),
-        disks: BTreeMap::new(),
+        floating_ip_holders: context.network().map(|network| floating_ip_holders(&network)),
         certificates: certificates(&inventory),
-        route_errors: cache.routes.as_ref().map(Table::errors).unwrap_or_default(),
+        first_orders: first_orders(&inventory),
+        routes: cache.routes.as_ref().map(routes).unwrap_or_default(),
+        alert_channel: alert_channel(state),
     }
+}
+
+/// Measures this node's disks periodically, and reports the one that is nearly full. Never returns.
+pub async fn watch_disks(host_context: HostContext, report: impl Fn(Option<FullDisk>)) {
+    loop {
+        let measured = disks(&host_context).await;
+        report(fullest_disk(&measured));
+        sleep(DISK_POLL_INTERVAL).await;
+    }
+}
+
+fn floating_ip_holders(network: &Network) -> BTreeMap<u32, Holder> {
+    let leases = network.floating_ip_owners().borrow().clone();
+    let held = leases.iter().filter_map(|(index, lease)| {
+        let holder = Holder {
+            node: lease.holder?,
+            lacks_majority: lease.lacks_majority(),
+        };
+        Some((*index, holder))
+    });
+    held.collect()
+}
+
+fn routes(table: &Table) -> BTreeMap<String, Vec<String>> {
+    let mut routes = table.errors();
+    for router in table.router_statuses() {
+        routes.entry(router.service.clone()).or_default();
+    }
+    routes
+}
+
+/// The orders for names without a certificate, each with its error.
+fn first_orders(inventory: &Inventory) -> BTreeMap<String, Option<String>> {
+    let by_name = inventory.by_name();
+    let is_first = |order: &&Order| {
+        order
+            .names
+            .iter()
+            .any(|name| by_name.covering(name).next().is_none())
+    };
+    let orders = inventory.orders.iter().filter(is_first).map(|order| {
+        let error = &order.progress.error;
+        (title(&order.names), (!error.is_empty()).then(|| error.clone()))
+    });
+    orders.collect()
 }
 
 fn certificates(inventory: &Inventory) -> BTreeMap<String, Certificate> {
@@ -66,12 +128,6 @@ fn certificates(inventory: &Inventory) -> BTreeMap<String, Certificate> {
     newest.collect()
 }
 
-/// The health issues that every manager knows of: those that the rules find, and those that the leader has
-/// recorded.
-pub fn all(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
-    [find(state, facts), recorded_issues(state)].concat()
-}
-
 /// Converts the health issues to findings for the local node. Omits issues about the local node and its
 /// disks, because the node has more recent data about itself.
 pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &NodeId) -> Vec<Finding> {
@@ -83,7 +139,7 @@ pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &NodeId) -> Vec<Findi
             "nodes that are down, too: {} more",
             down.drain(MAX_LISTED_NODES..).len()
         );
-        down.push(Finding::warning("node-down", text, "docker node ls"));
+        down.push(Finding::warning("node-down", text, Advice::run("docker node ls")));
     }
     [down, others].concat()
 }

@@ -1,7 +1,7 @@
 //! Observes a node and its swarm.
 //!
 //! - [`stats`] reads the resource usage of the host and its tasks, for `skep stats` and the dashboard.
-//! - [`health`] collects the swarm's health issues, for `skep status`.
+//! - [`health`] gathers the evidence for the swarm's conditions.
 //! - [`metrics`] serves both to Prometheus.
 //! - [`alerts`] sends health issues to a webhook. It runs only on the leader.
 

@@ -8,7 +8,7 @@ use skep_host::error_format::chain;
 use skep_manager::{Identity, RunningManager, UnlockKey};
 use skep_model::desired_state::DesiredState;
 use skep_model::{Managers, NodeDescription};
-use skep_monitoring::{alerts, metrics};
+use skep_monitoring::{alerts, health, metrics};
 use skep_network::NetworkCleanup;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -166,6 +166,10 @@ impl Member {
                 anycast::Channels::new(&channels),
                 context.is_shutting_down.subscribe(),
             ));
+            let reporter = channels.reporter();
+            self.spawn(health::watch_disks(context.host_context(), move |disk| {
+                reporter.update(|self_report| self_report.full_disk = disk);
+            }));
         } else {
             self.spawn(network::apply_nothing(desired.clone(), channels.applied.clone()));
         }
@@ -220,11 +224,7 @@ impl Member {
         ));
         let clock = &context.clock;
         self.spawn(skep_acme::run(manager.clone(), clock.clone()));
-        self.spawn(alerts::run(
-            context.host_context(),
-            channels.node_id.clone(),
-            manager.clone(),
-        ));
+        self.spawn(alerts::run(context.host_context(), channels.node_context()));
         self.spawn(controller::run(
             manager,
             context.socket.clone(),

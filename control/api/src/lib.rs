@@ -89,7 +89,6 @@ pub use daemon::{
 pub use io::image_store::ImageStore;
 pub use logs::container_log;
 pub use remote_containers::InboundTunnel;
-pub use resource_usage::fetch_node_usage;
 pub use route::is_swarm_path;
 
 /// How long open requests may take to finish at shutdown. Streams in follow mode never end by themselves.

@@ -238,16 +238,8 @@ fn publish_access_event(
 /// Sends a GET request to another node. `path` must be one that [`remote_containers::is_node_request`]
 /// allows. The body may be an endless stream.
 pub async fn get(api: &Api, node_id: &NodeId, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
-    get_via_manager(require_manager(api.daemon.membership())?.as_ref(), node_id, path).await
-}
-
-/// Like [`get`], for callers without an `Api`.
-pub async fn get_via_manager(
-    manager: &Manager,
-    node_id: &NodeId,
-    path: &str,
-) -> Result<hyper::Response<Incoming>, ApiError> {
-    get_on_connection(&mut connect(manager, node_id).await?, node_id, path).await
+    let manager = require_manager(api.daemon.membership())?;
+    get_on_connection(&mut connect(manager.as_ref(), node_id).await?, node_id, path).await
 }
 
 fn bad_gateway(node_id: &NodeId, reason: impl std::fmt::Display) -> ApiError {

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hyper::client::conn::http1::SendRequest;
-use skep_manager::Manager;
 use skep_model::{NodeId, NodeUsageStats};
 use tokio::time::{Instant, timeout};
 
 use crate::Api;
 use crate::daemon::ApiError;
 use crate::io::engine::read_from_node;
-use crate::remote_containers::{connect, get_on_connection, get_via_manager};
+use crate::remote_containers::{connect, get_on_connection};
 use crate::response::{ApiResult, Body, ok, parse_json, require_manager};
 use cache::UsageByNode;
 
@@ -78,17 +77,6 @@ fn log_failure(node_id: &NodeId, error: &ApiError) {
         node_id = node_id.as_str(),
         "a node did not report its resource usage"
     );
-}
-
-/// Fetches another node's resource usage, for callers without an `Api`. Returns `None` if the node did not
-/// respond.
-pub async fn fetch_node_usage(manager: &Manager, node_id: &NodeId) -> Option<NodeUsageStats> {
-    let reply = async {
-        let response = get_via_manager(manager, node_id, ENDPOINT).await?;
-        parse_json(&read_from_node(response.into_body(), ENDPOINT).await?)
-    };
-    let reply: Result<NodeUsageStats, ApiError> = timeout(NODE_TIMEOUT, reply).await.ok()?;
-    reply.inspect_err(|error| log_failure(node_id, error)).ok()
 }
 
 async fn fetch_remote(

@@ -11,7 +11,7 @@ use skep_model::*;
 use super::state::*;
 use crate::scheduler::explain::{NodeExplanation, Reason, explain_nodes};
 use crate::swarm_summary::ServiceTasks;
-use crate::{constraint, health};
+use crate::{conditions, constraint};
 
 /// One finding of `skep explain`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,11 +31,11 @@ fn explanation(text: impl Into<String>, advice: impl Into<Advice>) -> Explanatio
     }
 }
 
-/// Lists the service's health issues (`health.rs`), or a summary if there are none. Then lists the problems
-/// of the service's tasks. A problem that several tasks share is reported once.
+/// Lists the service's health issues (`conditions.rs`), or a summary if there are none. Then lists the
+/// problems of the service's tasks. A problem that several tasks share is reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explanation> {
     let service_tasks = ServiceTasks::from_state(state, service);
-    let issues = health::find_for_service(state, &service_tasks).into_iter();
+    let issues = conditions::issues(&[conditions::of_service(state, &service_tasks, now)]).into_iter();
     let mut all: Vec<_> = issues
         .map(|issue| explanation(issue.finding.text, issue.finding.advice))
         .collect();

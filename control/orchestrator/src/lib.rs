@@ -9,7 +9,7 @@
 //! 4. [`assign`] selects the assignments of each node.
 //!
 //! The rules of individual features are in [`network`], [`gateway`], [`volume`] and [`cron`].
-//! [`health`] has the health rules of `skep status`, and [`explain`] says why a task waits or failed.
+//! [`conditions`] says whether each object works, and [`explain`] says why a task waits or failed.
 
 pub mod abandoned_joins;
 mod address_quarantine;
@@ -19,7 +19,9 @@ pub mod authorization;
 pub mod backup_file;
 pub mod check;
 pub mod clock_skew;
+pub mod conditions;
 pub mod constraint;
+pub mod crash_loop;
 pub mod cron;
 pub mod cron_schedule;
 pub mod dashboard_settings;
@@ -32,7 +34,6 @@ pub mod feature_level;
 pub mod floating_ip;
 pub mod gateway;
 mod generic_resources;
-pub mod health;
 pub mod health_check_errors;
 mod host_ports;
 pub mod imported_services;

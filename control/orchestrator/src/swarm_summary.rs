@@ -1,4 +1,4 @@
-//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `health.rs`,
+//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, `conditions.rs`,
 //! `skep status` and the metrics all use these numbers.
 
 use std::collections::{BTreeMap, BTreeSet};

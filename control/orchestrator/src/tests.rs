@@ -5,6 +5,7 @@ mod allow_list;
 mod bytes;
 mod catalog;
 mod compose_labels;
+mod conditions;
 mod cron;
 mod default_egress;
 mod deny_list;

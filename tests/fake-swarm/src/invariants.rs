@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use prost::Message;
 use skep_model::*;
 use skep_orchestrator::assign::assign;
-use skep_orchestrator::health::{self, Observations};
+use skep_orchestrator::conditions::{self, Evidence};
 use skep_orchestrator::state::{ClusterState, holds_addresses, replicas_of};
 use skep_orchestrator::{explain, ipam, snapshot, swarm_summary};
 
@@ -33,11 +33,11 @@ pub fn check(state: &ClusterState, now: Timestamp) {
     for node_id in state.nodes.keys() {
         check_items(state, node_id);
     }
-    let observations = Observations {
+    let evidence = Evidence {
         now: now / 1_000_000_000,
-        ..Observations::default()
+        ..Evidence::default()
     };
-    health::find(state, &observations);
+    conditions::evaluate(state, &evidence);
     swarm_summary::overview(state, &BTreeSet::new());
     for service in state.services.values() {
         explain::service(state, service, now);

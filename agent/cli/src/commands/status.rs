@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use skep_client::endpoint::Endpoint;
 use skep_client::output::Format;
+use skep_common::time_format::format_time;
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_migrate_common::port_forwarding::{self, redeploy_check};
@@ -130,6 +131,10 @@ fn summary_rows(status: &Status) -> Vec<String> {
         facts.add_row(["this node", node_id]);
     }
     let ratio = |count: Count, what: &str| format!("{} of {} {what}", count.healthy, count.total);
+    let if_current = |count: Count, what: &str| match status.is_stale {
+        true => "unknown".to_string(),
+        false => ratio(count, what),
+    };
     if let Some(overview) = status.overview {
         let leader = member.and_then(|member| member.leader_name.as_ref());
         let leads = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
@@ -137,12 +142,12 @@ fn summary_rows(status: &Status) -> Vec<String> {
             "managers",
             &format!("{}{leads}", ratio(overview.managers, "reachable")),
         ]);
-        facts.add_row(["nodes", &ratio(overview.nodes, "ready")]);
-        facts.add_row(["services", &ratio(overview.services, "complete")]);
-        facts.add_row(["tasks", &ratio(overview.tasks, "running")]);
+        facts.add_row(["nodes", &if_current(overview.nodes, "ready")]);
+        facts.add_row(["services", &if_current(overview.services, "complete")]);
+        facts.add_row(["tasks", &if_current(overview.tasks, "running")]);
     } else if let Some(member) = member {
         let nodes = Count::tally(&member.nodes, |node| node.ready);
-        facts.add_row(["nodes", &ratio(nodes, "ready")]);
+        facts.add_row(["nodes", &if_current(nodes, "ready")]);
     }
     if matches!(status.swarm, SwarmStatus::Inactive) {
         facts.add_row(["to begin", "docker swarm init, or docker swarm join"]);
@@ -186,7 +191,11 @@ fn details(status: &Status) -> String {
             node.hostname.clone(),
             node.address.clone(),
             node.index.to_string(),
-            node.ready.to_string(),
+            if status.is_stale {
+                "unknown".to_string()
+            } else {
+                node.ready.to_string()
+            },
         ]
     });
     let tasks = member.tasks.iter().map(|task| {
@@ -198,10 +207,23 @@ fn details(status: &Status) -> String {
             &task.error,
         ]
     });
+    let conditions = status.conditions.iter().map(|condition| {
+        let node = member
+            .nodes
+            .iter()
+            .find(|node| node.id.as_str() == condition.object);
+        [
+            condition.kind.clone(),
+            node.map_or(&condition.object, |node| &node.hostname).clone(),
+            condition.state.as_str().to_string(),
+            condition.evidence_at.map(format_time).unwrap_or_default(),
+        ]
+    });
     let parts = [
         render_table(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
         render_table(&["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"], nodes),
         render_table(&["ID", "NAME", "DESIRED", "STATE", "ERROR"], tasks),
+        render_table(&["KIND", "OBJECT", "CONDITION", "EVIDENCE"], conditions),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
 }
@@ -248,6 +270,17 @@ mod tests {
             "versions Skep 0.2.0 at feature level 2, Docker 28.0.1",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn stale_counts_are_shown_as_unknown() {
+        let mut status = response(&[]);
+        status.is_stale = true;
+        let shown = format_summary(&status, MAX_LINES);
+        assert!(
+            shown.matches("unknown").count() == 3 && !shown.contains("100"),
+            "{shown}"
+        );
     }
 
     #[test]

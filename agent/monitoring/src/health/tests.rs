@@ -1,4 +1,4 @@
-//! Tests which facts are passed to the fault rules, and how a node lists faults.
+//! Tests the evidence about certificates, and how a node lists health issues.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use skep_acme::core::inventory::{Order, StoredCertificate};
 use skep_acme::core::names::from_title;
 use skep_acme::core::order_progress::Progress;
 use skep_model::SecretOrConfigSpec;
+use skep_orchestrator::conditions::{evaluate, issues};
 use skep_routing::certificate::Certificate;
 
 use super::*;
@@ -13,12 +14,13 @@ use super::*;
 const DAY: i64 = 24 * 3600;
 
 fn expiry_issues(inventory: &Inventory) -> Vec<String> {
-    let facts = Observations {
+    let evidence = Evidence {
         certificates: certificates(inventory),
-        ..Observations::default()
+        first_orders: first_orders(inventory),
+        ..Evidence::default()
     };
-    let issues = all(&ClusterState::default(), &facts).into_iter();
-    issues.map(|issue| issue.finding.text).collect()
+    let found = issues(&evaluate(&ClusterState::default(), &evidence)).into_iter();
+    found.map(|issue| issue.finding.text).collect()
 }
 
 #[test]
@@ -68,6 +70,10 @@ fn reports_expiring_certificate() {
         ]
     );
     assert!(expiry_issues(&only(3..5)).is_empty(), "there is a newer one");
+    assert_eq!(
+        expiry_issues(&only(2..3)),
+        ["there is no certificate for a.example.com, and ordering one fails: port 80 is closed"]
+    );
 }
 
 fn issue(id: &str, node: &str) -> HealthIssue {

@@ -13,6 +13,7 @@ use skep_manager::Manager;
 use skep_model::{NodeId, TaskAssignment};
 use skep_network::Driver;
 use skep_network::links::core::interfaces::{TUNNEL_NAME, VXLAN_NAME};
+use skep_orchestrator::conditions::{evaluate, issues};
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -109,19 +110,21 @@ pub fn swarm(
     counters: &mut Counters,
 ) -> swarm::ManagerMetrics {
     let now = source.host_context.clock.now_s();
-    let health_facts = health::gather_facts(manager, state, &mut counters.cache, now);
-    let has_leader = manager.leader().borrow().is_some();
+    let mut evidence = health::gather_evidence(&source.context, manager, state, &mut counters.cache, now);
+    let has_leader = !evidence.is_stale;
     if has_leader {
         counters.leader_seen_at = Some(Instant::now());
     }
+    // An election must not interrupt the series, or the timers of Prometheus's alerts would start again.
+    evidence.is_stale = counters
+        .leader_seen_at
+        .is_none_or(|at| at.elapsed() >= ELECTION_GRACE_PERIOD);
     swarm::ManagerMetrics {
-        issues: health::all(state, &health_facts),
-        health_facts,
+        issues: issues(&evaluate(state, &evidence)),
         is_leader: is_leader(source, manager),
         has_leader,
-        is_current: counters
-            .leader_seen_at
-            .is_some_and(|at| at.elapsed() < ELECTION_GRACE_PERIOD),
+        is_current: !evidence.is_stale,
+        evidence,
         log: manager.log_stats(),
     }
 }

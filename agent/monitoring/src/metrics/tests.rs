@@ -12,7 +12,7 @@ use skep_host::core::prometheus::TextEncoder;
 use skep_manager::LogStats;
 use skep_model::*;
 use skep_network::gateway::core::stats::GatewayStats;
-use skep_orchestrator::health;
+use skep_orchestrator::conditions;
 use skep_orchestrator::state::ClusterState;
 use skep_routing::feed::{Counts, RouterCounts};
 
@@ -217,19 +217,19 @@ fn swarm_metrics_match_golden() {
     with_task(&mut state, "new", TaskState::Failed);
     failures.update(&state);
     failures.update(&state);
-    let certificate = health::Certificate {
+    let certificate = conditions::Certificate {
         not_before: 1_790_000_000,
         not_after: 1_800_000_000,
-        ..health::Certificate::default()
+        ..conditions::Certificate::default()
     };
-    let known = health::Observations {
+    let known = conditions::Evidence {
         reachable_managers: [1, 2].into(),
         certificates: [("shop.example.com".to_string(), certificate)].into(),
-        ..health::Observations::default()
+        ..conditions::Evidence::default()
     };
     let facts = swarm::ManagerMetrics {
-        issues: health::find(&state, &known),
-        health_facts: known,
+        issues: conditions::issues(&conditions::evaluate(&state, &known)),
+        evidence: known,
         is_leader: true,
         has_leader: true,
         is_current: true,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::finding::Finding;
-use skep_model::{Address, Dsr, NodeDescription, ProviderReport, TunnelKey};
+use skep_model::{Address, Dsr, FullDisk, NodeDescription, ProviderReport, TunnelKey};
 
 /// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the
 /// problems in this order.
@@ -85,6 +85,8 @@ pub struct SelfReport {
     pub tunnel_keys: Vec<TunnelKey>,
     /// The cloud provider's status of this node's floating IPs. `None` without a `--floating-ip-hook`.
     pub provider: Option<ProviderReport>,
+    /// See [`NodeDescription::full_disk`].
+    pub full_disk: Option<FullDisk>,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
     pub unreachable_nodes: Option<BTreeSet<u32>>,
 }
@@ -134,6 +136,7 @@ impl SelfReport {
                 mtu: self.mtu,
                 tunnel_keys: self.tunnel_keys.clone(),
                 provider: self.provider.clone(),
+                full_disk: self.full_disk.clone(),
                 agent_version: env!("CARGO_PKG_VERSION").to_string(),
                 ..engine
             }),

@@ -1,6 +1,6 @@
 //! Lists this node's known problems with its network, storage, manager, clock, session and files.
 //! `skep doctor` and `skep status` show them (`GET /skep/findings`). Faults of the whole swarm are in
-//! `control/orchestrator/src/health.rs`.
+//! `control/orchestrator/src/conditions.rs`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

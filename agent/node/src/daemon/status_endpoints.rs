@@ -25,6 +25,7 @@ use skep_model::api::Fallible;
 use skep_model::api::agent_report::AgentReport;
 use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::api::certificates::CertificateList;
+use skep_model::api::condition::Condition;
 use skep_model::api::finding::{Finding, health};
 use skep_model::api::gateway::RouterStats;
 use skep_model::api::ingress::FloatingIpStatusList;
@@ -40,7 +41,7 @@ use skep_monitoring::stats::disks;
 use skep_monitoring::{alerts, health, metrics};
 use skep_network::floating_ip::core::status::status_rows;
 use skep_orchestrator::clock_skew;
-use skep_orchestrator::health::disk_is_full;
+use skep_orchestrator::conditions::{disk_finding, evaluate, fullest_disk, issues};
 use skep_orchestrator::swarm_summary::overview;
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
@@ -165,33 +166,36 @@ pub fn tunnel(daemon: &Daemon) -> Tunnel {
 }
 
 /// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and
-/// returns the swarm's overview.
-async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
+/// returns the swarm's overview and conditions.
+async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<(Overview, Vec<Condition>)> {
     found.extend(nightly_backup::check().await);
     let channels = daemon.channels()?;
     let name = hostname(&channels).unwrap_or_else(|| channels.node_id.to_string());
-    let disk = disk_is_full(
-        &channels.node_id,
-        &name,
-        &disks(&daemon.context.host_context()).await,
-    );
-    found.extend(disk.map(|issue| issue.finding));
+    let disk = fullest_disk(&disks(&daemon.context.host_context()).await);
+    found.extend(disk.map(|disk| disk_finding(&name, &disk)));
     // Ignore a stopped manager, because its state is stale.
     let manager = channels
         .manager()
         .filter(|manager| manager.halted().borrow().is_none())?;
     let state = manager.state().borrow().clone();
-    let facts = health::gather_facts(
+    let evidence = health::gather_evidence(
+        &channels.node_context(),
         &manager,
         &state,
         &mut health::Cache::default(),
         daemon.context.clock.now_s(),
     );
-    found.extend(health::to_findings(
-        health::all(&state, &facts),
-        &channels.node_id,
-    ));
-    Some(overview(&state, &facts.reachable_managers))
+    let conditions = evaluate(&state, &evidence);
+    found.extend(health::to_findings(issues(&conditions), &channels.node_id));
+    Some((overview(&state, &evidence.reachable_managers), conditions))
+}
+
+/// Whether the node's facts about other nodes may be out of date.
+fn is_stale(channels: &MemberChannels) -> bool {
+    match channels.manager() {
+        Some(manager) => manager.leader().borrow().is_none(),
+        None => channels.session_status.borrow().manager.is_none(),
+    }
 }
 
 pub async fn status(daemon: &Daemon) -> Status {
@@ -218,7 +222,7 @@ pub async fn status(daemon: &Daemon) -> Status {
             }
         }
     };
-    let overview = add_health_issues(daemon, &mut found).await;
+    let (overview, conditions) = add_health_issues(daemon, &mut found).await.unzip();
     let found = report::sort_and_filter(found, &[]);
     let state = daemon.state.borrow().clone();
     let swarm = match state {
@@ -234,6 +238,8 @@ pub async fn status(daemon: &Daemon) -> Status {
         version: env!("CARGO_PKG_VERSION").to_string(),
         health: health(&found),
         findings: found,
+        conditions: conditions.unwrap_or_default(),
+        is_stale: daemon.channels().is_some_and(|channels| is_stale(&channels)),
         overview,
         engine,
         swarm,
@@ -354,10 +360,11 @@ pub fn floating_ips(daemon: &Daemon) -> FloatingIpStatusList {
 }
 
 pub async fn alerts(daemon: &Daemon) -> Fallible<AlertStatus> {
-    let Some(manager) = daemon.manager() else {
+    let (Some(channels), Some(manager)) = (daemon.channels(), daemon.manager()) else {
         return Fallible::error(NO_MANAGER);
     };
-    match alerts::list(&manager, daemon.context.clock.now_s()).await {
+    let context = channels.node_context();
+    match alerts::list(&context, &manager, daemon.context.clock.now_s()).await {
         Ok(status) => Fallible::Ok(status),
         Err(error) => Fallible::error(chain(&error)),
     }

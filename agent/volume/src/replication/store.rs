@@ -17,7 +17,7 @@ use prost::Message;
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, FileError, disk, if_found};
 use skep_model::{ClusterId, MoveAssignment, ReplicationId};
-use skep_orchestrator::health::{DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES};
+use skep_orchestrator::conditions::{DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES};
 use skep_storage::Options;
 use skep_storage::replication::{StandbyStatus, read_status};
 

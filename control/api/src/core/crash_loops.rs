@@ -3,24 +3,24 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::{Nanos, NodeId, SECOND, ServiceId, Task, TaskState, Timestamp};
-use skep_orchestrator::lifecycle::may_complete;
-use skep_orchestrator::state::{ClusterState, is_completed};
+use skep_model::{Nanos, NodeId, SECOND, ServiceId, Task, Timestamp};
+use skep_orchestrator::crash_loop::{MIN_CRASHES, WINDOW, has_crashed};
+use skep_orchestrator::state::ClusterState;
 
 use super::event::Event;
 
-/// A slot is in a crash loop if this many of its tasks fail within [`WINDOW`].
-const MIN_FAILURES: usize = 3;
-const WINDOW: Nanos = 600 * SECOND;
 /// A loop that goes on is reported again after this time.
 const REPEAT_INTERVAL: Nanos = 3600 * SECOND;
 
+/// A service and one of its spec versions.
+type Version = (ServiceId, u64);
+
 #[derive(Default)]
 pub struct CrashLoops {
-    /// The times of recent failures, by service and slot. The node is set only for global tasks.
-    failures: BTreeMap<(ServiceId, u64, Option<NodeId>), Vec<Timestamp>>,
-    /// The time of the last event, by service and spec version.
-    reported: BTreeMap<(ServiceId, u64), Timestamp>,
+    /// The times of recent failures, by version and slot. The node is set only for global tasks.
+    failures: BTreeMap<(Version, u64, Option<NodeId>), Vec<Timestamp>>,
+    /// The time of the last event.
+    reported: BTreeMap<Version, Timestamp>,
 }
 
 impl CrashLoops {
@@ -45,14 +45,14 @@ impl CrashLoops {
 
     fn record(&mut self, task: &Task, now: Timestamp) -> Option<Event> {
         let node_id = task.preassigned.then(|| task.node_id.clone());
-        let slot = (task.service_id.clone(), task.slot, node_id);
+        let version = (task.service_id.clone(), task.spec_version);
+        let slot = (version.clone(), task.slot, node_id);
         let times = self.failures.entry(slot).or_default();
         times.push(now);
-        if times.len() > MIN_FAILURES {
+        if times.len() > MIN_CRASHES {
             times.remove(0);
         }
-        let version = (task.service_id.clone(), task.spec_version);
-        if times.len() < MIN_FAILURES || self.reported.contains_key(&version) {
+        if times.len() < MIN_CRASHES || self.reported.contains_key(&version) {
             return None;
         }
         self.reported.insert(version, now);
@@ -69,16 +69,11 @@ impl CrashLoops {
     }
 }
 
-/// Whether the task has ended or become unhealthy by itself, although it was not meant to. A server that
-/// exits with 0 counts too.
-fn has_crashed(task: &Task) -> bool {
-    let is_finished_script = task.status.state() == TaskState::Complete && may_complete(&task.service.labels);
-    task.failed_at.is_some() && !is_completed(task) && !is_finished_script
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use skep_model::TaskState;
 
     use super::*;
 
@@ -114,7 +109,7 @@ mod tests {
         let times = Vec::from_iter((0..70).map(|minute| minute * 60));
         assert_eq!(reported(&times, |_, _| {}), [120, 3720]);
         let update = |task: &mut Task, number: u64| task.spec_version = number / 4;
-        assert_eq!(reported(&[0, 5, 10, 15, 20], update), [10, 20]);
+        assert_eq!(reported(&[0, 5, 10, 15, 20, 25, 30], update), [10, 30]);
     }
 
     #[test]

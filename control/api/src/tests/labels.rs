@@ -1,7 +1,7 @@
 //! Tests that a wrong label which came with a migration only causes warnings.
 
 use skep_model::{Change, CreateService};
-use skep_orchestrator::health::{Observations, find};
+use skep_orchestrator::conditions::{Evidence, evaluate, issues};
 
 use super::*;
 
@@ -17,7 +17,7 @@ async fn a_stored_typo_warns_and_a_new_typo_is_refused() {
     const HINT: &str = "did you mean skep.ingress.allow?";
     let server = manager().await;
     let is_reported = || {
-        find(&server.swarm.state(), &Observations::default())
+        issues(&evaluate(&server.swarm.state(), &Evidence::default()))
             .iter()
             .any(|issue| issue.matches("label", "service web"))
     };

@@ -1,5 +1,5 @@
 //! A finding is a problem that a check found. It has a severity, a one-sentence description and advice. The
-//! swarm's rules (`control/orchestrator/src/health.rs`), the agent and `skep doctor` all report findings.
+//! swarm's conditions (`condition.rs`), the agent and `skep doctor` all report findings.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,7 @@ pub enum Health {
     Degraded,
     /// The worst finding is an error.
     Failing,
-    /// The health is not known yet, or a newer agent has reported a value that this version does not know.
+    /// Nothing is known to fail, but evidence is missing. Also a value of a newer agent.
     #[default]
     #[serde(other)]
     Unknown,
@@ -65,10 +65,12 @@ impl Health {
     }
 }
 
-/// Summarizes the findings.
+/// Summarizes the findings. A finding with the id `unknown` stands for missing evidence.
 pub fn health(findings: &[Finding]) -> Health {
-    match findings.iter().map(|finding| finding.severity).max() {
-        None => Health::Healthy,
+    let failures = findings.iter().filter(|finding| finding.id != "unknown");
+    match failures.map(|finding| finding.severity).max() {
+        None if findings.is_empty() => Health::Healthy,
+        None => Health::Unknown,
         Some(Severity::Warning) => Health::Degraded,
         Some(Severity::Error) => Health::Failing,
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::condition::Condition;
 use super::finding::{Finding, Health};
 use crate::{ClusterId, NodeId, Role, TaskId, TaskState};
 
@@ -15,6 +16,10 @@ pub struct Status {
     pub health: Health,
     /// The problems that were found, the most severe first.
     pub findings: Vec<Finding>,
+    /// The condition of every declared object. Empty unless this node runs a manager.
+    pub conditions: Vec<Condition>,
+    /// Whether this node's facts about other nodes may be out of date, because it hears from no leader.
+    pub is_stale: bool,
     /// The numbers of healthy nodes, services and tasks. `None` unless this node runs a manager.
     pub overview: Option<Overview>,
     pub engine: EngineStatus,

@@ -194,6 +194,9 @@ pub struct NodeDescription {
     /// The version of Skep that the node's agent runs. Empty until the agent has reported it.
     #[prost(string, tag = "17")]
     pub agent_version: String,
+    /// The fuller one of Docker's and Skep's disks, if it is nearly full.
+    #[prost(message, optional, tag = "21")]
+    pub full_disk: Option<FullDisk>,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
@@ -201,6 +204,18 @@ enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
 impl NodeDescription {
     /// The limit keeps the addresses of 1,000 nodes within one eBPF map.
     pub const MAX_OTHER_ADDRESSES: usize = 32;
+}
+
+/// A disk that is nearly full. Sizes are in bytes.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FullDisk {
+    /// A directory on the disk.
+    #[prost(string, tag = "1")]
+    pub dir: String,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    #[prost(uint64, tag = "3")]
+    pub available: u64,
 }
 
 /// A node's public WireGuard key. A node has two keys during a key rotation.

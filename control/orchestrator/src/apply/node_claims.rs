@@ -1,5 +1,5 @@
-//! Keeps a node from taking another node's address, host name or WireGuard key. `health/claims.rs` reports
-//! the refused claims.
+//! Keeps a node from taking another node's address, host name or WireGuard key. `conditions/claims.rs`
+//! reports the refused claims.
 //!
 //! A refused claim does not fail the node's report, because the node would then count as down. A refused
 //! address or host name is stored, and takes effect when the other node gives it up. Two nodes can therefore

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_model::*;
 
 use super::world::*;
-use crate::health::{self, Observations};
+use crate::conditions::{Evidence, evaluate, issues};
 
 /// The workers `n1` and `n2` have the addresses 192.0.2.1 and 192.0.2.2.
 fn swarm() -> World {
@@ -70,9 +70,9 @@ fn hostnames(world: &World) -> [String; 2] {
 
 /// Returns the objects of the findings with this id.
 fn reported(world: &World, id: &str) -> Vec<String> {
-    let issues = health::find(&world.state, &Observations::default()).into_iter();
-    let issues = issues.filter(|issue| issue.finding.id == id);
-    issues.map(|issue| issue.object).collect()
+    let all = issues(&evaluate(&world.state, &Evidence::default())).into_iter();
+    let found = all.filter(|issue| issue.finding.id == id);
+    found.map(|issue| issue.object).collect()
 }
 
 #[test]

@@ -61,7 +61,7 @@ pub fn run(script: &str) -> String {
     transcript
 }
 
-fn run_line(world: &mut World, line: &str) -> String {
+pub fn run_line(world: &mut World, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {
         ["node", verb, name, options @ ..] => node_command(world, verb, name, options),

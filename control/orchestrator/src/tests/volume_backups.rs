@@ -8,7 +8,7 @@ use skep_model::VolumeJobPhase::{Done, Failed, Swapping, Working};
 use skep_model::*;
 
 use super::world::{World, node, service_spec};
-use crate::health::{Observations, find};
+use crate::conditions::{Evidence, evaluate, issues};
 use crate::snapshot;
 use crate::volume::backups::policy::Policy;
 use crate::volume::backups::schedule;
@@ -129,11 +129,11 @@ fn may_swap(world: &World) -> bool {
 }
 
 pub fn faults(world: &World) -> Vec<String> {
-    let observations = Observations {
+    let evidence = Evidence {
         now: world.now / SECOND,
-        ..Observations::default()
+        ..Evidence::default()
     };
-    let all = find(&world.state, &observations)
+    let all = issues(&evaluate(&world.state, &evidence))
         .into_iter()
         .map(|fault| fault.finding);
     all.filter(|finding| finding.id.starts_with("volume-"))

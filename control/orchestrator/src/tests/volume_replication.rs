@@ -9,7 +9,7 @@ use super::volume_backups::{accept, add_node, create};
 use super::volume_readers::{add_reader, running};
 use super::world::World;
 use crate::assign::assign;
-use crate::health::{Observations, find};
+use crate::conditions::{Evidence, evaluate, issues};
 use crate::snapshot;
 use crate::state::should_run;
 use crate::volume::replication::{failover, plan, policy};
@@ -18,7 +18,7 @@ use crate::volume_data::replication_labels as labels;
 const MINUTE: Nanos = 60 * SECOND;
 
 /// `db` runs on n1, and n2 has a complete copy of its two volumes.
-fn world(change: impl FnOnce(&mut ServiceSpec)) -> World {
+pub fn world(change: impl FnOnce(&mut ServiceSpec)) -> World {
     let mut world = World::new();
     add_node(&mut world, "n1");
     create(&mut world, "db", &["data", "log"], change);
@@ -90,11 +90,11 @@ fn copies(world: &World) -> Vec<String> {
 }
 
 fn faults(world: &World) -> String {
-    let observations = Observations {
+    let evidence = Evidence {
         now: world.now / SECOND,
-        ..Observations::default()
+        ..Evidence::default()
     };
-    let found = find(&world.state, &observations)
+    let found = issues(&evaluate(&world.state, &evidence))
         .into_iter()
         .filter(|fault| fault.finding.id.starts_with("volume-"));
     found.map(|fault| format!("{:?}\n", fault.finding)).collect()
@@ -278,7 +278,9 @@ fn failover_starts_task_on_standby_and_reports_retained_data() {
         "{}",
         faults(&world)
     );
-    let first = find(&world.state, &Observations::default()).remove(0).finding;
+    let first = issues(&evaluate(&world.state, &Evidence::default()))
+        .remove(0)
+        .finding;
     let first = format!("{first:?}");
     assert!(
         first.contains(" is on n1, which is down") && first.contains("failover --from n1"),

@@ -48,3 +48,10 @@ pub struct LeaseStatus {
     pub previous: Option<u32>,
     pub reason: Reason,
 }
+
+impl LeaseStatus {
+    /// Whether a node holds the address although a majority of the observers has not granted it.
+    pub fn lacks_majority(&self) -> bool {
+        self.holder.is_some() && self.reason == Reason::NoMajority
+    }
+}

@@ -106,7 +106,7 @@ fn escape_mentions(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use skep_model::api::finding::Finding;
-    use skep_orchestrator::health::HealthIssue;
+    use skep_orchestrator::conditions::HealthIssue;
 
     use super::*;
     use crate::alerts::core::tracker::AlertTracker;

@@ -6,14 +6,13 @@ use std::collections::BTreeMap;
 use skep_common::time_format::format_time;
 use skep_model::api::alerts::{AlertRow, AlertStatus};
 use skep_model::api::finding::Finding;
-use skep_orchestrator::health::HealthIssue;
+use skep_orchestrator::conditions::{AlertChannel, HealthIssue};
 use skep_orchestrator::state::ClusterState;
 
 use super::tracker::{TrackedIssue, key};
 use super::webhook::{StoredAlerts, host, stored_alerts};
 
-/// Builds the status for `skep alert ls`. `found` holds the current issues, except those that only the leader
-/// checks for.
+/// Builds the status for `skep alert ls`. `found` holds the current issues.
 pub fn alert_status(state: &ClusterState, found: Vec<HealthIssue>) -> AlertStatus {
     let stored = stored_alerts(state);
     let tracked = stored.as_ref().map(|stored| &stored.tracker.issues);
@@ -57,22 +56,11 @@ fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
     }
 }
 
-/// Returns the issues that only the leader detects: full disks and failed alert deliveries. The leader
-/// records them for the other managers.
-pub fn recorded_issues(state: &ClusterState) -> Vec<HealthIssue> {
-    let Some(StoredAlerts { webhook, tracker, .. }) = stored_alerts(state) else {
-        return Vec::new();
-    };
-    let disks = tracker.issues.into_iter().filter_map(|(key, issue)| {
-        let node_id = key.strip_prefix("disk-full/")?;
-        (issue.gone_at.is_none() && has_text(&issue)).then(|| HealthIssue::new(node_id, issue.finding))
-    });
-    let mut found: Vec<HealthIssue> = disks.collect();
-    if tracker.failures > 0 {
-        let server = host(&webhook.url).unwrap_or_default();
-        let text = format!("alerts cannot be sent to {server}: {}", tracker.error);
-        let remedy = "skep alert test tries it now; skep alert on gives another address";
-        found.push(HealthIssue::new("", Finding::warning("alerts", text, remedy)));
-    }
-    found
+/// The result of the last delivery, as the leader has recorded it. `None` while alerts are off.
+pub fn alert_channel(state: &ClusterState) -> Option<AlertChannel> {
+    let StoredAlerts { webhook, tracker, .. } = stored_alerts(state)?;
+    Some(AlertChannel {
+        server: host(&webhook.url).unwrap_or_default(),
+        error: (tracker.failures > 0).then_some(tracker.error),
+    })
 }

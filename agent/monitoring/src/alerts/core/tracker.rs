@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
-use skep_orchestrator::health::HealthIssue;
+use skep_orchestrator::conditions::HealthIssue;
 
 /// An issue is resolved once it has been absent for `alert delay / RESOLVE_DIVISOR`. A service whose tasks
 /// keep starting and failing thus counts as one issue.

@@ -11,7 +11,7 @@ use skep_model::{
     Availability, Node, NodeState, STACK_LABEL, Service, ServiceId, ServiceMode, StringEnum, TaskId,
     TaskState,
 };
-use skep_orchestrator::health::{self, HealthIssue};
+use skep_orchestrator::conditions::{Evidence, HealthIssue};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
 use skep_orchestrator::swarm_summary::{self, ServiceTasks, members, quorum};
 
@@ -20,7 +20,7 @@ use super::access_and_targets::unique_names;
 /// The inputs of the swarm metrics that are not part of the replicated cluster state.
 #[derive(Clone, Debug, Default)]
 pub struct ManagerMetrics {
-    pub health_facts: health::Observations,
+    pub evidence: Evidence,
     pub issues: Vec<HealthIssue>,
     pub is_leader: bool,
     /// This manager is the leader, or is in contact with it.
@@ -31,7 +31,7 @@ pub struct ManagerMetrics {
 }
 
 impl ManagerMetrics {
-    /// Whether the health rule `id` reports an issue for `object`.
+    /// Whether `object` has a finding with this id.
     fn has_issue(&self, id: &str, object: &str) -> bool {
         self.issues.iter().any(|issue| issue.matches(id, object))
     }
@@ -83,12 +83,12 @@ pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetric
 fn certificates(text: &mut TextEncoder, facts: &ManagerMetrics) {
     let help = "When a gateway certificate became valid.";
     let mut begins = text.gauge("skep_gateway_certificate_start_timestamp_seconds", help);
-    for (names, validity) in &facts.health_facts.certificates {
+    for (names, validity) in &facts.evidence.certificates {
         begins.add(&[("names", names)], validity.not_before);
     }
     let help = "When a gateway certificate expires. Those that Skep ordered are renewed before that.";
     let mut ends = text.gauge("skep_gateway_certificate_expiry_timestamp_seconds", help);
-    for (names, validity) in &facts.health_facts.certificates {
+    for (names, validity) in &facts.evidence.certificates {
         ends.add(&[("names", names)], validity.not_after);
     }
 }
@@ -203,7 +203,7 @@ pub fn mode(service: &Service) -> &'static str {
 }
 
 fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics) {
-    let (managers, needed) = quorum(state, &facts.health_facts.reachable_managers);
+    let (managers, needed) = quorum(state, &facts.evidence.reachable_managers);
     let all = managers.total;
     let reachable = managers.healthy;
     text.gauge("skep_managers", "Managers of the swarm.")

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::Value;
-use skep_orchestrator::health::{
+use skep_orchestrator::conditions::{
     CERT_LIFETIME_DIVISOR, CERT_WARN_SECS, DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES,
 };
 

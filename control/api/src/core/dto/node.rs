@@ -129,7 +129,7 @@ pub fn message(node: &skep_model::Node, overlaps: Vec<String>) -> String {
         .is_isolated
         .then(|| connectivity::CUT_OFF_WARNING.to_string());
     let problems = reported.into_iter().chain(clock).chain(cut_off).chain(overlaps);
-    let problems = problems.chain(skep_orchestrator::health::claims::describe(node));
+    let problems = problems.chain(skep_orchestrator::conditions::claims::describe(node));
     problems.collect::<Vec<_>>().join("; ")
 }
 

@@ -8,7 +8,7 @@ use super::super::world::service_spec;
 use super::host::{Contents, Host};
 use super::services::ServiceEvent;
 use super::{HOSTS, Model};
-use crate::health::{Observations, find};
+use crate::conditions::{Evidence, evaluate, issues};
 use crate::state::node_name;
 use crate::volume::backups::policy::Policy;
 use crate::volume::data_choice::{self, Choice};
@@ -441,15 +441,12 @@ impl Model {
 
     /// Runs the first command of `skep status` that works. Returns false if there is none.
     pub fn follow_advice(&mut self, candidate: usize) -> bool {
-        let observations = Observations {
+        let evidence = Evidence {
             now: self.world.now / SECOND,
-            ..Observations::default()
+            ..Evidence::default()
         };
-        let mut findings = Vec::from_iter(
-            find(&self.world.state, &observations)
-                .into_iter()
-                .map(|fault| fault.finding),
-        );
+        let conditions = evaluate(&self.world.state, &evidence);
+        let mut findings = Vec::from_iter(issues(&conditions).into_iter().map(|fault| fault.finding));
         findings
             .retain(|finding| ["volume-data", "volume-failover", "service"].contains(&finding.id.as_str()));
         for finding in &findings {
@@ -458,7 +455,10 @@ impl Model {
             }
         }
         // The person also starts a host if no advice has worked, or if all hosts are off.
-        let may_start = !findings.is_empty() || self.hosts.iter().all(|host| host.is_off);
+        let is_waiting = conditions
+            .iter()
+            .any(|condition| condition.kind == "service" && condition.state.as_str() == "starting");
+        let may_start = !findings.is_empty() || is_waiting || self.hosts.iter().all(|host| host.is_off);
         let off = (0..HOSTS).find(|host| self.hosts[*host].is_off || !self.is_member(*host));
         off.filter(|_| may_start)
             .map(|host| self.power_on(host))

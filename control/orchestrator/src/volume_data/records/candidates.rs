@@ -103,7 +103,12 @@ pub fn reference<'a>(state: &ClusterState, record: &'a VolumeRecord) -> &'a str 
 pub fn node_reference<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> &'a str {
     let name = state.name_of_node(node_id);
     let mut others = state.nodes.keys().filter(|id| *id != node_id);
-    if others.any(|id| state.name_of_node(id) == name) {
+    // A node chooses its own name, and users paste the result into a shell.
+    let is_plain = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    if !is_plain || others.any(|id| state.name_of_node(id) == name || id.as_str() == name) {
         node_id
     } else {
         name

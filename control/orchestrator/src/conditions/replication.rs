@@ -1,9 +1,12 @@
-//! Health rules for volume replication: a standby is missing or too old, a node with data is down, a lease
+//! The conditions of standbys. A standby fails if it is missing or too old, its source is down, its lease
 //! cannot work, or a failover has left newer data behind.
 
+use skep_model::api::advice::Advice;
+use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
+use super::evidence::Evidence;
 use crate::duration_format::format_age;
 use crate::state::ClusterState;
 use crate::volume::replication::policy::{self, ConsistencyGroup, Settings, is_too_old, stall_reason};
@@ -15,9 +18,10 @@ const GRACE_PERIOD: Nanos = 120 * SECOND;
 /// After a failover, the newer data that remains on the old node is reported for this long.
 const RETAINED_NOTICE_PERIOD: Nanos = 7 * 24 * 3600 * SECOND;
 
-/// Returns the findings, each with the object that it concerns. `now` is in nanoseconds.
-pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
-    let mut found = Vec::new();
+/// The evidence for a standby is its newest recovery point.
+pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let now = evidence.time();
+    let mut all = Vec::new();
     for group in policy::all_groups(state) {
         let object = format!(
             "{}/{}",
@@ -34,12 +38,21 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
             Ok(_) => vec![data_node_is_down(state, &group, now)],
             Err(excluded) => vec![label_has_no_effect(state, &group, &excluded.reason)],
         };
-        found.extend(
-            findings
-                .into_iter()
-                .flatten()
-                .map(|finding| (object.clone(), finding)),
-        );
+        let findings = Vec::from_iter(findings.into_iter().flatten());
+        // Nobody has asked for a standby of an excluded group.
+        if group.settings.is_err() && findings.is_empty() {
+            continue;
+        }
+        let complete = group.best_standby(state).filter(|standby| standby.is_complete());
+        let condition = match complete.and_then(|standby| standby.newest_at()) {
+            _ if !state.may_run(group.node_id) => {
+                let cause = format!("node {} is down", state.name_of_node(group.node_id));
+                Condition::unknown_because(&object, cause)
+            }
+            Some(at) => Condition::working(&object, at),
+            None => Condition::starting(&object),
+        };
+        all.push(condition.with_findings(findings, now));
     }
     for (name, volume_move) in failover::retained_data(state)
         .filter(|(_, volume_move)| now - volume_move.meta.updated_at < RETAINED_NOTICE_PERIOD)
@@ -49,14 +62,13 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
         let text = format!(
             "{from} has kept {name}. That data may have writes that the standby on {to} lacked when it took over"
         );
-        let remedy =
-            format!("save what you need, then: skep volume rm {name}. To keep it: skep volume forget {name}");
-        found.push((
-            format!("{from}/{name}"),
-            Finding::warning("volume-retained", text, remedy),
-        ));
+        let explanation =
+            format!("keep it with skep volume forget {name}; or save what you need and remove it");
+        let advice = Advice::new(explanation, format!("skep volume rm {name}")).giving_up("those writes");
+        let finding = Finding::warning("volume-retained", text, advice);
+        all.push(Condition::failing(&format!("{from}/{name}"), finding, now));
     }
-    found
+    all
 }
 
 fn subject(state: &ClusterState, group: &ConsistencyGroup) -> String {
@@ -96,7 +108,7 @@ fn standby_is_stale(state: &ClusterState, group: &ConsistencyGroup, now: Timesta
     Some(Finding::warning(
         "volume-replication",
         text,
-        "skep volume replication status",
+        Advice::run("skep volume replication status"),
     ))
 }
 
@@ -110,7 +122,7 @@ fn lease_is_missing(
     let standby = group
         .best_standby(state)
         .and_then(|replication| state.nodes.get(&replication.to));
-    let (reason, remedy) = match group.lease(state) {
+    let (reason, advice) = match group.lease(state) {
         None if state.nodes.len() < 3 => (
             "that takes three nodes".to_string(),
             "add a node, or fail over by hand",
@@ -131,7 +143,7 @@ fn lease_is_missing(
         "{} cannot fail over automatically: {reason}",
         subject(state, group)
     );
-    Some(Finding::warning("volume-lease", text, remedy))
+    Some(Finding::warning("volume-lease", text, advice))
 }
 
 fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &str) -> Option<Finding> {
@@ -180,6 +192,6 @@ fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timest
         }
         _ => {}
     }
-    let remedy = failover::recovery_advice(state, group.node_id);
-    Some(Finding::error("volume-failover", text, remedy))
+    let advice = failover::recovery_advice(state, group.node_id);
+    Some(Finding::error("volume-failover", text, advice))
 }

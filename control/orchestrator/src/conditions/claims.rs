@@ -1,8 +1,9 @@
-//! Health rules for what nodes claim. `apply/node_claims.rs` decides which claims are refused.
+//! Findings about what nodes claim. `apply/node_claims.rs` decides which claims are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
@@ -38,23 +39,25 @@ pub fn describe(node: &Node) -> Vec<String> {
     texts
 }
 
-/// Returns a finding for each node with a refused claim, with the node's id.
-pub fn refused(state: &ClusterState) -> impl Iterator<Item = (String, Finding)> {
-    members(state).filter_map(|node| {
-        let texts = describe(node);
-        if texts.is_empty() {
-            return None;
-        }
-        let text = format!("node {}: {}", node_name(node), texts.join("; "));
-        let remedy = "correct the host, or remove the node that is wrong: docker node rm --force NODE";
-        Some((node.id.to_string(), Finding::warning("node-claim", text, remedy)))
-    })
+/// Reports the node's refused claims.
+pub(super) fn refused(node: &Node) -> Option<Finding> {
+    let texts = describe(node);
+    if texts.is_empty() {
+        return None;
+    }
+    let text = format!("node {}: {}", node_name(node), texts.join("; "));
+    // Only the user knows which of the two nodes is wrong, so no command can fix this.
+    let advice = Advice::new(
+        "correct the host, or remove the node that is wrong",
+        "docker node ls",
+    );
+    Some(Finding::warning("node-claim", text, advice))
 }
 
 /// Returns a finding for each plain container that has the name of a service or task on its network, with
 /// the id of its attachment. Other nodes ignore such a name: see
 /// `agent/network/src/dns/core/container_table.rs`.
-pub fn taken_names(state: &ClusterState) -> Vec<(String, Finding)> {
+pub(super) fn taken_names(state: &ClusterState) -> Vec<(String, Finding)> {
     let running = || {
         state
             .attachments
@@ -126,7 +129,7 @@ fn swarm_names<'a>(
 
 /// Reports the first of the workers' further addresses that a range in `trusted-ips` would include. It may be
 /// a proxy's address. The gateway must exclude it anyway: if it is the worker's, containers can send from it.
-pub fn excluded_proxy(state: &ClusterState) -> Option<(String, Finding)> {
+pub(super) fn excluded_proxy(state: &ClusterState) -> Option<(String, Finding)> {
     let entries: Vec<IpNet> = trusted_proxies(state).collect();
     let is_excluded = |address: &IpNet| {
         entries.iter().any(|entry| entry.contains(address)) && !entries.as_slice().contains(address)
@@ -141,6 +144,6 @@ pub fn excluded_proxy(state: &ClusterState) -> Option<(String, Finding)> {
         "the gateway does not trust {address} as a proxy, because node {} reports that address as its own",
         node_name(node)
     );
-    let remedy = "list the proxies' exact addresses in trusted-ips, instead of a range";
-    Some((node.id.to_string(), Finding::warning("trusted-ips", text, remedy)))
+    let advice = "list the proxies' exact addresses in trusted-ips, instead of a range";
+    Some((node.id.to_string(), Finding::warning("trusted-ips", text, advice)))
 }

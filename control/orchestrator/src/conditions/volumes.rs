@@ -1,11 +1,15 @@
-//! Health rules for volume data. They report tasks that wait for an operator to choose which data to use, and
-//! backups that were restored automatically.
+//! The conditions of volumes. A volume fails while its tasks wait for an operator to choose which data to
+//! use, and after a backup was restored automatically.
 
 use std::collections::BTreeMap;
 
+use skep_model::api::advice::Advice;
+use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
+use super::evidence::Evidence;
+use super::nodes::is_down;
 use crate::duration_format::format_age;
 use crate::state::{By, ClusterState};
 use crate::volume_data::records::group::VolumeGroup;
@@ -15,8 +19,32 @@ use crate::volume_data::records::{candidates, in_use, lookup, placement};
 /// An automatic restore is reported for this long, unless an operator confirms it.
 const RESTORE_NOTICE_PERIOD: Nanos = 7 * 24 * 3600 * SECOND;
 
-/// Returns the findings, each with the object that it concerns. `now` is in nanoseconds.
-pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
+pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let now = evidence.time();
+    let mut all = BTreeMap::new();
+    // The volume of a removed node matters only if a task waits for it, and that is a finding.
+    for node in state.nodes.values() {
+        for record in in_use::watched_on(state, &node.id) {
+            let object = object_name(record);
+            let condition = match is_down(node) {
+                true => Condition::unknown_because(&object, format!("node {} is down", record.hostname)),
+                false => Condition::working(&object, now),
+            };
+            all.insert(object, condition);
+        }
+    }
+    for (object, finding) in find(state, now) {
+        let condition = match all.remove(&object) {
+            Some(condition) => condition.with_findings([finding], now),
+            None => Condition::failing(&object, finding, now),
+        };
+        all.insert(object, condition);
+    }
+    all.into_values().collect()
+}
+
+/// Returns the findings, each with the object that it concerns.
+fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
     let pending = state
         .tasks
         .marked(By::Waiting)
@@ -58,10 +86,11 @@ fn restored_finding(state: &ClusterState, record: &VolumeRecord, now: Timestamp)
         backup.short_id(),
         format_age((record.since - backup.at) / SECOND)
     );
-    let remedy = format!(
-        "check the data, then confirm it: skep volume choose {} node:{}",
+    let command = format!(
+        "skep volume choose {} node:{}",
         candidates::reference(state, record),
         candidates::node_reference(state, &record.node_id)
     );
-    Some(Finding::warning("volume-restored", text, remedy))
+    let advice = Advice::new("check the data, then confirm it", command);
+    Some(Finding::warning("volume-restored", text, advice))
 }

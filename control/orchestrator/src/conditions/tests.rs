@@ -1,5 +1,6 @@
-//! Tests the rules that detect faults.
+//! Tests the texts and limits of single conditions. `../tests/conditions.rs` covers every kind.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_model::api::status::Count;
@@ -8,13 +9,27 @@ use skep_model::*;
 use super::*;
 use crate::swarm_summary::overview;
 
-fn texts(state: &ClusterState, observations: &Observations) -> Vec<String> {
-    let faults = find(state, observations).into_iter();
+const DAY: i64 = 24 * 3600;
+
+fn find(state: &ClusterState, evidence: &Evidence) -> Vec<HealthIssue> {
+    issues(&evaluate(state, evidence))
+}
+
+/// Evidence from a time at which nothing is starting any more.
+fn later() -> Evidence {
+    Evidence {
+        now: DAY,
+        ..Evidence::default()
+    }
+}
+
+fn texts(state: &ClusterState, evidence: &Evidence) -> Vec<String> {
+    let faults = find(state, evidence).into_iter();
     faults.map(|fault| fault.finding.text).collect()
 }
 
 fn issue_texts(state: &ClusterState) -> Vec<String> {
-    texts(state, &Observations::default())
+    texts(state, &later())
 }
 
 fn service(replicas: u64, update: Option<UpdateState>) -> Service {
@@ -208,7 +223,7 @@ fn progress_changes_while_update_runs() {
             spec_version: if number < replaced { 7 } else { 1 },
             ..task(&number.to_string(), TaskState::Starting, "")
         });
-        find(&with(service, tasks), &Observations::default())[0].progress
+        find(&with(service, tasks), &later())[0].progress
     };
     assert_ne!(step(UpdateState::Updating, 1), step(UpdateState::Updating, 2));
     assert_eq!(step(UpdateState::Completed, 1), step(UpdateState::Completed, 2));
@@ -236,10 +251,10 @@ fn with_nodes(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
     }
 }
 
-fn with_reachable(count: u64) -> Observations {
-    Observations {
+fn with_reachable(count: u64) -> Evidence {
+    Evidence {
         reachable_managers: (1..=count).collect(),
-        ..Observations::default()
+        ..Evidence::default()
     }
 }
 
@@ -254,29 +269,38 @@ fn managed(count: u64, reachable: u64) -> ClusterState {
 #[test]
 fn reports_unreachable_manager() {
     let state = managed(3, 2);
-    let observations = with_reachable(2);
+    let evidence = with_reachable(2);
     assert_eq!(
-        texts(&state, &observations),
+        texts(&state, &evidence),
         [
             "node n3 is down",
             "2 of 3 managers are reachable, and changes need 2. Silent: n3"
         ]
     );
-    let seen = overview(&state, &observations.reachable_managers);
+    let seen = overview(&state, &evidence.reachable_managers);
     let two = Count { healthy: 2, total: 3 };
     assert_eq!((seen.nodes, seen.managers), (two, two));
 }
 
 #[test]
 fn a_lost_manager_is_demoted_before_its_removal() {
-    let remedy = |node| node_is_down(&node).unwrap().finding.advice.to_string();
+    let command = |node| {
+        find(&with_nodes([node]), &later())
+            .remove(0)
+            .finding
+            .advice
+            .command
+    };
     let manager = node(3, NodeState::Down);
     let worker = Node {
         raft_id: 0,
         ..manager.clone()
     };
-    assert!(remedy(worker).ends_with(": docker node rm n3"));
-    assert!(remedy(manager).ends_with(": docker node demote n3 && docker node rm n3"));
+    let mut hostile = worker.clone();
+    hostile.description.as_mut().unwrap().hostname = "n3; reboot".to_string();
+    assert_eq!(command(hostile), "docker node rm id3");
+    assert_eq!(command(worker), "docker node rm n3");
+    assert_eq!(command(manager), "docker node demote n3 && docker node rm n3");
 }
 
 #[test]
@@ -317,11 +341,9 @@ fn reports_nearly_full_disk() {
     let reported = |docker: DiskUsageStats| {
         let own = [("/var/lib/skep", disk(4, 2)), ("/var/lib/docker", docker)];
         let own = own.map(|(dir, disk)| (dir.to_string(), disk));
-        let observations = Observations {
-            disks: BTreeMap::from([("id1".into(), own.into())]),
-            ..with_reachable(1)
-        };
-        texts(&managed(1, 1), &observations).concat()
+        let mut node = node(1, NodeState::Ready);
+        node.description.as_mut().unwrap().full_disk = fullest_disk(&BTreeMap::from(own));
+        texts(&with_nodes([node]), &with_reachable(1)).concat()
     };
     assert_eq!(
         reported(disk(1000, 4)),
@@ -351,9 +373,9 @@ fn automatic_level_raise_is_announced_two_days_ahead() {
     let at = |state: &ClusterState, now| {
         texts(
             state,
-            &Observations {
+            &Evidence {
                 now,
-                ..Observations::default()
+                ..Evidence::default()
             },
         )
         .concat()
@@ -362,4 +384,42 @@ fn automatic_level_raise_is_announced_two_days_ahead() {
     let text = at(&state, 6 * DAY);
     assert!(text.contains("from 3 to 4 by itself in 48 h"), "{text}");
     assert_eq!(at(&ClusterState::default(), 6 * DAY), "");
+}
+
+#[test]
+fn a_restart_is_reported_without_task_history() {
+    let waiting = Task {
+        desired_state: TaskState::Ready.into(),
+        start_not_before: Some(SECOND),
+        ..task("t", TaskState::Ready, "")
+    };
+    assert_eq!(
+        issue_texts(&with(service(1, None), [waiting])),
+        ["service web runs 0 of 1 tasks: its last task failed"]
+    );
+}
+
+#[test]
+fn a_global_task_that_is_not_restarted_is_reported_while_its_node_qualifies() {
+    let reported = |constraint: &str| {
+        let mut global = service(1, None);
+        global.spec.mode = Some(ServiceMode::Global(GlobalMode::default()));
+        let placement = global.spec.task.placement.get_or_insert_default();
+        placement.constraints = vec![constraint.to_string()];
+        let failed = Task {
+            node_id: "id1".into(),
+            preassigned: true,
+            desired_state: TaskState::Shutdown.into(),
+            failed_at: Some(SECOND),
+            ..task("t", TaskState::Failed, "no device")
+        };
+        let mut state = with(global, [failed]);
+        state.nodes = with_nodes([node(1, NodeState::Ready)]).nodes;
+        texts(&state, &with_reachable(1))
+    };
+    assert_eq!(
+        reported("node.hostname==n1"),
+        ["service web has no task on n1: no device"]
+    );
+    assert_eq!(reported("node.hostname==n2"), [""; 0]);
 }

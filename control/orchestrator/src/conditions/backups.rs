@@ -1,0 +1,103 @@
+//! The conditions of volume backups and of their repository. The evidence is the last backup.
+
+use skep_model::api::advice::Advice;
+use skep_model::api::condition::Condition;
+use skep_model::api::finding::Finding;
+use skep_model::{BackupRepository, Node, SECOND, Timestamp, VolumeRecord};
+
+use super::evidence::Evidence;
+use crate::duration_format::format_age;
+use crate::state::{ClusterState, node_name};
+use crate::swarm_summary::members;
+use crate::volume::backups::policy::{ConsistencyGroup, Policy};
+use crate::volume::backups::schedule;
+use crate::volume_data::local_volumes::record;
+use crate::volume_data::records::candidates::node_reference;
+
+pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let Some(repository) = &state.backup_repository else {
+        return Vec::new();
+    };
+    let now = evidence.time();
+    let mut all = Vec::new();
+    for node in members(state) {
+        for group in Policy::for_node(state, &node.id).groups {
+            all.extend(of_group(state, node, &group, now));
+        }
+    }
+    let problems = [password_is_unconfirmed(repository), prune_failed(repository)];
+    all.push(Condition::working("swarm", now).with_findings(problems.into_iter().flatten(), now));
+    all
+}
+
+/// A backup fails if the last attempt failed, or if the next backup is long overdue.
+fn of_group(
+    state: &ClusterState,
+    node: &Node,
+    group: &ConsistencyGroup,
+    now: Timestamp,
+) -> Option<Condition> {
+    let first = group.volumes.first()?;
+    let name = node_name(node);
+    let object = format!("{name}/{first}");
+    let volumes = Vec::from_iter(group.volumes.iter().cloned()).join(", ");
+    let records: Vec<_> = group
+        .volumes
+        .iter()
+        .map(|volume| record(state, &node.id, volume))
+        .collect();
+    let newest = records
+        .iter()
+        .map(|record| record.and_then(VolumeRecord::last_backup_at))
+        .min()?;
+    let is_late = schedule::due_at(state, &node.id, group, now)
+        .is_some_and(|at| (at + schedule::GRACE_PERIOD) / SECOND < now / SECOND);
+    let failed = records
+        .iter()
+        .flatten()
+        .find(|record| !record.backup_error.is_empty());
+    let what = match (failed, newest) {
+        (Some(record), _) => format!(
+            "the last backup of {volumes} on {name} failed: {}",
+            record.backup_error
+        ),
+        (None, _) if is_late => format!("the backup of {volumes} on {name} is late"),
+        (None, Some(at)) => return Some(Condition::working(&object, at)),
+        (None, None) => return Some(Condition::starting(&object)),
+    };
+    let text = match newest {
+        None => format!("{what}. There is no backup yet"),
+        Some(at) => format!(
+            "{what}. The newest backup is {} old",
+            format_age(now / SECOND - at / SECOND)
+        ),
+    };
+    let advice = Advice::new(
+        "fix the cause first ('skep volume backup on' changes the place or the key)",
+        format!(
+            "skep volume backup create {first} --node {}",
+            node_reference(state, &node.id)
+        ),
+    );
+    Some(Condition::failing(
+        &object,
+        Finding::warning("volume-backup", text, advice),
+        now,
+    ))
+}
+
+fn password_is_unconfirmed(repository: &BackupRepository) -> Option<Finding> {
+    let text = "it is not confirmed that the backup password is stored outside the swarm. Without it, the backups are lost with the swarm";
+    let advice = Advice::new(
+        "confirm it; if you no longer have it, use skep volume backup password create",
+        "skep volume backup password confirm",
+    );
+    (!repository.unconfirmed_password.is_empty()).then(|| Finding::warning("volume-password", text, advice))
+}
+
+fn prune_failed(repository: &BackupRepository) -> Option<Finding> {
+    let error = &repository.prune_error;
+    let text = format!("old backups of volumes could not be removed: {error}");
+    (!error.is_empty())
+        .then(|| Finding::warning("volume-prune", text, Advice::run("skep volume backup prune")))
+}

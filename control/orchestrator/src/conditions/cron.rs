@@ -1,0 +1,105 @@
+//! The conditions of services with a schedule. The evidence is the result of the last run.
+
+use skep_model::api::advice::Advice;
+use skep_model::api::condition::Condition;
+use skep_model::api::finding::Finding;
+use skep_model::*;
+
+use super::evidence::Evidence;
+use super::services::{job_is_stuck, job_waits_for_data};
+use super::slots::{log_advice, slots};
+use crate::cron::{settings, swarm_labels};
+use crate::duration_format::format_age;
+use crate::health_check_errors::without_output;
+use crate::state::ClusterState;
+use crate::swarm_summary::ServiceTasks;
+
+/// A run that makes the schedule skip is reported at this age. Frequent schedules often skip a time.
+const MAX_BLOCKING_PERIOD: Nanos = 3600 * SECOND;
+/// A job is reported when this many runs in a row were replaced before they could end.
+const MAX_REPLACED_RUNS: usize = 3;
+
+pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let scheduled = state.services.values().filter_map(|service| {
+        let status = service.cron.as_ref()?;
+        let service_tasks = ServiceTasks::from_state(state, service);
+        Some(condition(state, &service_tasks, status, evidence.time()))
+    });
+    scheduled.collect()
+}
+
+pub fn condition(
+    state: &ClusterState,
+    service_tasks: &ServiceTasks,
+    status: &CronStatus,
+    now: Timestamp,
+) -> Condition {
+    let spec = &service_tasks.service.spec;
+    let name = &spec.name;
+    if let Err(error) = settings(&swarm_labels(state), &spec.labels) {
+        let text = format!("service {name} never runs: {error}");
+        return Condition::failing(name, Finding::warning("cron", text, "fix the label"), now);
+    }
+    let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
+    let results: Vec<&Run> = status.runs.iter().rev().filter(has_result).collect();
+    let condition = match results.first() {
+        None => Condition::starting(name),
+        Some(last) => {
+            let at = last.ended_at.unwrap_or(last.tick);
+            match bad_result(name, &results) {
+                Some(finding) => Condition::failing(name, finding, at),
+                None => Condition::working(name, at),
+            }
+        }
+    };
+    // One finding about the runs is enough, and a result says more than a run in progress.
+    let is_open = condition.is_healthy() && status.running().next().is_some();
+    let in_progress = || {
+        blocks_schedule(name, status, now).or_else(|| job_is_stuck(state, name, &slots(service_tasks), now))
+    };
+    let problem = job_waits_for_data(state, service_tasks).or_else(|| is_open.then(in_progress).flatten());
+    condition.with_findings(problem, now)
+}
+
+/// `results` holds the runs that have a result, newest first.
+fn bad_result(name: &str, results: &[&Run]) -> Option<Finding> {
+    let last = results.first()?;
+    let replaced = results
+        .iter()
+        .take_while(|run| run.state() == RunState::Replaced)
+        .count();
+    let (text, advice) = match last.state() {
+        RunState::Failed => (
+            format!(
+                "the last run of service {name} failed: {}",
+                without_output(&last.message)
+            ),
+            log_advice(name),
+        ),
+        RunState::Missed => (
+            format!("service {name} missed its last run: no manager led the swarm in time"),
+            Advice::run(format!("skep cron run {name}")),
+        ),
+        RunState::Replaced if replaced >= MAX_REPLACED_RUNS => (
+            format!("the runs of service {name} do not end before the next one replaces them"),
+            log_advice(name),
+        ),
+        RunState::Replaced | RunState::Complete | RunState::Running | RunState::Skipped => return None,
+    };
+    Some(Finding::warning("cron", text, advice))
+}
+
+fn blocks_schedule(name: &str, status: &CronStatus, now: Timestamp) -> Option<Finding> {
+    let age = now.saturating_sub(status.running().next()?.started_at?);
+    let is_skipping = status.runs.last()?.state() == RunState::Skipped;
+    let text = format!(
+        "service {name} skips its runs, because one has not ended for {}",
+        format_age(age / SECOND)
+    );
+    let advice = Advice::new(
+        "if it hangs, start it again",
+        format!("skep cron run --replace {name}"),
+    );
+    (is_skipping && age >= MAX_BLOCKING_PERIOD)
+        .then(|| Finding::warning("cron", text, advice.giving_up("the run in progress")))
+}

@@ -1,0 +1,71 @@
+//! The conditions of the gateway's routes and certificates.
+
+use skep_model::api::advice::Advice;
+use skep_model::api::condition::Condition;
+use skep_model::api::finding::Finding;
+
+use super::evidence::{Certificate, Evidence};
+use crate::state::ClusterState;
+
+/// A certificate is reported when less than `1 / CERT_LIFETIME_DIVISOR` of its lifetime remains. Renewal
+/// starts when a third remains.
+pub const CERT_LIFETIME_DIVISOR: i64 = 6;
+/// A certificate is never reported while it is valid for more than this many seconds.
+pub const CERT_WARN_SECS: i64 = 14 * DAY;
+const DAY: i64 = 24 * 3600;
+const LIST_CERTIFICATES: &str = "skep gateway certificate ls";
+
+pub fn routes(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let now = evidence.time();
+    let all = evidence.routes.iter().map(|(service, errors)| {
+        let finding = errors.first().map(|error| {
+            let text = format!("service {service}: {error}");
+            Finding::warning("gateway-route", text, Advice::run("skep gateway ls"))
+        });
+        Condition::working(service, now).with_findings(finding, now)
+    });
+    all.collect()
+}
+
+pub fn certificates(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let now = evidence.time();
+    let stored = evidence.certificates.iter().map(|(names, certificate)| {
+        Condition::working(&certificate.name, now)
+            .with_findings(expires(names, certificate, evidence.now), now)
+    });
+    let ordered = evidence.first_orders.iter().map(|(names, error)| {
+        let finding = error.as_ref().map(|error| {
+            let text = format!("there is no certificate for {names}, and ordering one fails: {error}");
+            Finding::warning("gateway-certificate", text, Advice::run(LIST_CERTIFICATES))
+        });
+        Condition::starting(names).with_findings(finding, now)
+    });
+    stored.chain(ordered).collect()
+}
+
+/// `now` is in Unix seconds.
+fn expires(names: &str, certificate: &Certificate, now: i64) -> Option<Finding> {
+    let left = certificate.not_after - now;
+    if left >= CERT_WARN_SECS.min((certificate.not_after - certificate.not_before) / CERT_LIFETIME_DIVISOR) {
+        return None;
+    }
+    let mut text = match left {
+        ..=0 => format!("the certificate for {names} has expired"),
+        1..DAY => format!("the certificate for {names} expires in {} h", left / 3600),
+        _ => format!("the certificate for {names} expires in {} days", left / DAY),
+    };
+    if let Some(error) = &certificate.order_error {
+        text.push_str(&format!(", and ordering a new one fails: {error}"));
+    }
+    let advice = match certificate.is_auto_renewed {
+        true => Advice::run(LIST_CERTIFICATES),
+        false => Advice::from(format!(
+            "upload a new one with skep gateway certificate set {} --cert FILE --key FILE",
+            certificate.name
+        )),
+    };
+    Some(match left {
+        ..=0 => Finding::error("gateway-certificate", text, advice),
+        _ => Finding::warning("gateway-certificate", text, advice),
+    })
+}

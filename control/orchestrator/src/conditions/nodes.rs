@@ -1,0 +1,129 @@
+//! The conditions of nodes, of their disks, and of the managers as a group. A ready node has a session with
+//! the leader and reports every change, so its last report is current.
+
+use std::collections::BTreeMap;
+
+use skep_model::api::advice::Advice;
+use skep_model::api::condition::{Condition, Reporting};
+use skep_model::api::finding::Finding;
+use skep_model::*;
+
+use super::claims;
+use super::evidence::Evidence;
+use crate::state::{ClusterState, node_name};
+use crate::swarm_summary::{self, members, quorum};
+use crate::volume::replication::failover::recovery_advice;
+
+/// A disk counts as nearly full when its free space is below both `size / DISK_FREE_DIVISOR` and
+/// [`DISK_MIN_FREE_BYTES`].
+pub const DISK_FREE_DIVISOR: u64 = 10;
+pub const DISK_MIN_FREE_BYTES: u64 = 5 << 30;
+/// The free space of a full disk is rounded to this step, because each change is written to the Raft log.
+const DISK_STEP_BYTES: u64 = (1 << 30) / 10;
+
+pub fn is_down(node: &Node) -> bool {
+    [NodeState::Down, NodeState::Disconnected].contains(&node.state())
+}
+
+pub fn nodes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let now = evidence.time();
+    let all =
+        members(state).map(|node| condition(state, node, now).with_findings(claims::refused(node), now));
+    all.collect()
+}
+
+pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition {
+    let name = node_name(node);
+    let finding = match node.state() {
+        _ if is_down(node) && node.imported_role.is_some() => Finding::warning(
+            "node-down",
+            format!("node {name} has not come over from Docker Swarm yet"),
+            Advice::run("skep migrate status"),
+        ),
+        NodeState::Down | NodeState::Disconnected => Finding::warning(
+            "node-down",
+            format!("node {name} is down"),
+            recovery_advice(state, &node.id),
+        ),
+        _ if !node.message.is_empty() => Finding::warning(
+            "node",
+            format!("node {name} reports: {}", node.message),
+            Advice::new(format!("find the cause on {name}"), "sudo skep doctor"),
+        ),
+        NodeState::Ready => return Condition::working(&node.id, now),
+        // `abandoned_joins.rs` removes a node that stays in this state.
+        NodeState::Unknown if !node.had_session => return Condition::starting(&node.id),
+        NodeState::Unknown => {
+            let reason = format!("node {name} has not reported to the leader yet");
+            let advice = format!("if this lasts, check that Skep runs on {name}");
+            return Condition::unknown(&node.id, reason, advice);
+        }
+    };
+    Condition::failing(&node.id, finding, node.down_since.unwrap_or(now))
+}
+
+pub fn disks(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let now = evidence.time();
+    let of_node = |node: &Node| {
+        let name = node_name(node);
+        let condition = match node.state() {
+            NodeState::Ready => Condition::working(&node.id, now),
+            NodeState::Unknown if !node.had_session => Condition::starting(&node.id),
+            _ => Condition::unknown_because(&node.id, format!("node {name} is not ready")),
+        };
+        let description = node.description.as_ref().filter(|_| !is_down(node));
+        let full = description.and_then(|description| description.full_disk.as_ref());
+        condition.with_findings(full.map(|disk| disk_finding(name, disk)), now)
+    };
+    members(state).map(of_node).collect()
+}
+
+/// Returns the fullest of a node's disks if it is nearly full. The keys are directories on the disks.
+pub fn fullest_disk(disks: &BTreeMap<String, DiskUsageStats>) -> Option<FullDisk> {
+    let is_full =
+        |disk: &DiskUsageStats| disk.available < DISK_MIN_FREE_BYTES.min(disk.size / DISK_FREE_DIVISOR);
+    let full = disks.iter().filter(|(_, disk)| is_full(disk));
+    let (dir, disk) = full.min_by_key(|(_, disk)| disk.available)?;
+    Some(FullDisk {
+        dir: dir.clone(),
+        size: disk.size,
+        available: disk.available - disk.available % DISK_STEP_BYTES,
+    })
+}
+
+/// `name` is the name of the disk's node.
+pub fn disk_finding(name: &str, disk: &FullDisk) -> Finding {
+    let [left, size] = [disk.available, disk.size].map(|bytes| bytes as f64 / f64::from(1 << 30));
+    let dir = &disk.dir;
+    let text =
+        format!("the disk of {dir} on node {name} is nearly full: {left:.1} of {size:.0} GiB are left");
+    let explanation = format!("enlarge the disk, or free up space. On {name}, see what Docker uses");
+    Finding::warning("disk-full", text, Advice::new(explanation, "docker system df"))
+}
+
+/// Silent managers trigger no alert while the swarm could lose one more and keep its quorum.
+pub fn managers(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let reachable = &evidence.reachable_managers;
+    let (count, needed) = quorum(state, reachable);
+    let (good, all) = (count.healthy, count.total);
+    if good == all {
+        let reason = "this manager has no leader, so its facts about the swarm may be out of date";
+        return vec![match evidence.is_stale {
+            true => Condition::unknown("", reason, "if this lasts, ask another manager"),
+            false => Condition::working("", evidence.time()),
+        }];
+    }
+    let silent = swarm_summary::managers(state).filter(|node| !reachable.contains(&node.raft_id));
+    let names = silent.map(node_name).collect::<Vec<_>>().join(", ");
+    let text = format!("{good} of {all} managers are reachable, and changes need {needed}. Silent: {names}");
+    let advice = match good >= needed {
+        true => "start them again, or make other nodes managers with docker node promote",
+        false => "start them again",
+    };
+    let reporting = match good > needed {
+        true => Reporting::WithoutAlert,
+        false => Reporting::Everywhere,
+    };
+    let finding = Finding::warning("managers", text, advice);
+    vec![Condition::failing("", finding, evidence.time()).reported(reporting)]
+}

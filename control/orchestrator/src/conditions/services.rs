@@ -1,0 +1,210 @@
+//! The conditions of services and jobs that have no schedule.
+
+use skep_model::api::advice::Advice;
+use skep_model::api::condition::Condition;
+use skep_model::api::finding::Finding;
+use skep_model::*;
+
+use super::evidence::Evidence;
+use super::nodes::is_down;
+use super::slots::{START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots};
+use crate::constraint::allows_node;
+use crate::health_check_errors::without_output;
+use crate::state::{ClusterState, has_ended, node_name, should_run};
+use crate::swarm_summary::ServiceTasks;
+use crate::volume::replication::failover::recovery_advice;
+use crate::volume_data::records::placement::DataPlacement;
+
+pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+    let services = state.services.values().filter(|service| service.cron.is_none());
+    let counted = services.map(|service| ServiceTasks::from_state(state, service));
+    counted
+        .map(|service_tasks| condition(state, &service_tasks, evidence.time()))
+        .collect()
+}
+
+pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timestamp) -> Condition {
+    let name = &service_tasks.service.spec.name;
+    let slots = slots(service_tasks);
+    let crash = slots.iter().find_map(|slot| slot.last_crash(now)).map(|task| {
+        let text = format!("service {name} keeps crashing: {}", cause(task));
+        Finding::warning("service", text, log_advice(name))
+    });
+    let condition = if !service_tasks.is_long_running() {
+        let problem =
+            job_waits_for_data(state, service_tasks).or_else(|| job_is_stuck(state, name, &slots, now));
+        confirm(state, name, &slots, now).with_findings(problem.or(crash), now)
+    } else if service_tasks.status.running_tasks < service_tasks.expected_tasks() {
+        Condition::starting(name).with_findings(lacks_tasks(state, service_tasks, &slots, now), now)
+    } else {
+        let problem = crash.or_else(|| is_not_restarted(state, service_tasks.service, &slots, now));
+        confirm(state, name, &slots, now).with_findings(problem, now)
+    };
+    Condition {
+        progress: service_tasks.replaced().map_or(0, |count| 1 + count),
+        ..condition.with_findings(update_failed(service_tasks), now)
+    }
+}
+
+/// A task is known to run only while its node is ready.
+fn confirm(state: &ClusterState, name: &str, slots: &[Slot], now: Timestamp) -> Condition {
+    let mut nodes = slots
+        .iter()
+        .filter_map(|slot| state.nodes.get(&slot.running()?.node_id));
+    match nodes.find(|node| node.state() != NodeState::Ready) {
+        Some(node) => Condition::unknown_because(name, format!("node {} is not ready", node_name(node))),
+        None => Condition::working(name, now),
+    }
+}
+
+/// Returns `None` while the missing tasks are within their normal time to start.
+fn lacks_tasks(
+    state: &ClusterState,
+    service_tasks: &ServiceTasks,
+    slots: &[Slot],
+    now: Timestamp,
+) -> Option<Finding> {
+    let service = service_tasks.service;
+    let name = &service.spec.name;
+    // The slot of a global service needs no task after its node has stopped qualifying.
+    let is_global = matches!(service.spec.mode, Some(ServiceMode::Global(_)));
+    let is_open = |slot: &&Slot| !slot.is_satisfied() && (!is_global || slot.live().is_some());
+    let open = || slots.iter().filter(is_open);
+    let obstacles = open().filter_map(|slot| slot.obstacle(state, now));
+    let obstacle = obstacles.max_by_key(|task| (should_run(task), task.status.timestamp));
+    let oldest_start = open().filter_map(|slot| Some(slot.live()?.meta.created_at)).min();
+    let changes = service_tasks.tasks.iter().map(|task| task.meta.updated_at);
+    let since = oldest_start.unwrap_or_else(|| changes.fold(service.meta.updated_at, i64::max));
+    let (reason, advice) = match (volume_on_down_node(state, service_tasks), obstacle) {
+        (Some(record), _) => (
+            format!("volume {} is on {}, which is down", record.name, record.hostname),
+            recovery_advice(state, &record.node_id),
+        ),
+        (None, Some(task)) => (cause(task).to_string(), advice(name, obstacle)),
+        (None, None) if now.saturating_sub(since) < START_PERIOD => return None,
+        (None, None) => ("still starting".to_string(), advice(name, None)),
+    };
+    let running = service_tasks.status.running_tasks;
+    let expected = service_tasks.expected_tasks();
+    let text = format!("service {name} runs {running} of {expected} tasks: {reason}");
+    Some(match obstacle {
+        Some(task) if running == 0 && !task.status.err.is_empty() => Finding::error("service", text, advice),
+        _ => Finding::warning("service", text, advice),
+    })
+}
+
+/// Reports a failed task of a global service that its restart policy does not replace. The service's counts
+/// do not show it, because the node no longer counts as needing a task.
+fn is_not_restarted(
+    state: &ClusterState,
+    service: &Service,
+    slots: &[Slot],
+    now: Timestamp,
+) -> Option<Finding> {
+    if !matches!(service.spec.mode, Some(ServiceMode::Global(_))) {
+        return None;
+    }
+    let vacant = slots.iter().filter(|slot| slot.live().is_none());
+    let mut ended = vacant.filter_map(|slot| slot.obstacle(state, now));
+    ended.find_map(|task| {
+        let node = state.nodes.get(&task.node_id)?;
+        let is_missing = task.failed_at.is_some()
+            && task.status.state() != TaskState::Complete
+            && node.state() == NodeState::Ready
+            && node.spec.availability() == Availability::Active
+            && allows_node(&service.spec.task, node);
+        is_missing.then(|| {
+            let name = &service.spec.name;
+            let text = format!(
+                "service {name} has no task on {}: {}",
+                node_name(node),
+                cause(task)
+            );
+            Finding::warning("service", text, advice(name, Some(task)))
+        })
+    })
+}
+
+/// Reports a task of the job's newest run that has failed or cannot start.
+pub fn job_is_stuck(state: &ClusterState, name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
+    let mut open = slots.iter().filter(|slot| !slot.is_satisfied());
+    let task = open.find_map(|slot| slot.obstacle(state, now))?;
+    let what = if has_ended(task) { "failed" } else { "waits" };
+    let text = format!("job {name} {what}: {}", cause(task));
+    Some(Finding::warning("service", text, advice(name, Some(task))))
+}
+
+pub fn job_waits_for_data(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
+    let record = volume_on_down_node(state, service_tasks)?;
+    let text = format!(
+        "job {} waits: volume {} is on {}, which is down",
+        service_tasks.service.spec.name, record.name, record.hostname
+    );
+    Some(Finding::warning(
+        "service",
+        text,
+        recovery_advice(state, &record.node_id),
+    ))
+}
+
+/// The volume that a waiting task is pinned to, if its node is down.
+fn volume_on_down_node<'a>(
+    state: &'a ClusterState,
+    service_tasks: &ServiceTasks,
+) -> Option<&'a VolumeRecord> {
+    let waiting = service_tasks
+        .tasks
+        .iter()
+        .filter(|task| should_run(task) && task.node_id.is_empty());
+    let mut records = waiting.filter_map(|task| DataPlacement::for_task(state, task).record);
+    records.find(|record| {
+        let node = state.nodes.get(&record.node_id);
+        node.is_some_and(|node| {
+            is_down(node) && node.imported_role.is_none() && !has_open_move(state, &node.id)
+        })
+    })
+}
+
+fn update_failed(service_tasks: &ServiceTasks) -> Option<Finding> {
+    let service = service_tasks.service;
+    let name = &service.spec.name;
+    let status = service.update_status.as_ref()?;
+    // Report only automatic rollbacks, because the user already knows about a manual one. Only an automatic
+    // rollback drops the previous spec.
+    let is_automatic = service.previous_spec.is_none();
+    let (what, message) = match status.state() {
+        _ if !service_tasks.is_long_running() => return None,
+        UpdateState::Paused => ("is paused", status.message.as_str()),
+        UpdateState::RollbackPaused => ("failed, and the rollback is paused", status.message.as_str()),
+        UpdateState::RollbackStarted | UpdateState::RollbackCompleted if is_automatic => {
+            ("failed and was rolled back", "")
+        }
+        _ => return None,
+    };
+    let text = match last_task_error(service_tasks).unwrap_or(without_output(message)) {
+        "" => format!("the update of service {name} {what}"),
+        reason => format!("the update of service {name} {what}: {reason}"),
+    };
+    let advice = match status.state() {
+        UpdateState::Paused => Advice::new(
+            "fix the cause and update it again; or roll it back",
+            format!("docker service rollback --detach {name}"),
+        )
+        .giving_up("the new settings"),
+        _ => Advice::new(
+            "fix the error of its tasks, and update it again",
+            format!("docker service ps --no-trunc {name}"),
+        ),
+    };
+    Some(Finding::warning("update", text, advice))
+}
+
+/// The error of the service's newest failed task, without the output of its health check.
+fn last_task_error<'a>(service_tasks: &ServiceTasks<'a>) -> Option<&'a str> {
+    let tasks = service_tasks.tasks.iter().copied();
+    let failed =
+        tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
+    // Prefer the error of a task that should still be running.
+    let newest = failed.max_by_key(|task| (should_run(task), task.status.timestamp));
+    newest.map(|task| without_output(&task.status.err))
+}

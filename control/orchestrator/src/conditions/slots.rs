@@ -1,0 +1,136 @@
+//! Tells from the tasks of a slot whether it is starting normally, cannot start, or keeps crashing.
+
+use std::collections::BTreeMap;
+
+use skep_model::api::advice::Advice;
+use skep_model::*;
+
+use crate::crash_loop;
+use crate::health_check_errors::without_output;
+use crate::state::{ClusterState, SlotKey, has_ended, is_assigned, is_completed, should_run, slot_key_of};
+use crate::swarm_summary::ServiceTasks;
+use crate::volume_data::records::placement::DataPlacement;
+
+/// A task may take this long to start. That includes pulling its image and stopping its predecessor.
+pub const START_PERIOD: Nanos = 5 * 60 * SECOND;
+/// A slot has stopped crashing when its task has run for this long.
+const STABLE_PERIOD: Nanos = 30 * SECOND;
+
+/// The tasks of one slot, oldest first.
+pub struct Slot<'a>(Vec<&'a Task>);
+
+/// Returns the service's slots. For a job, only the tasks of its newest run count.
+pub fn slots<'a>(service_tasks: &ServiceTasks<'a>) -> Vec<Slot<'a>> {
+    let iteration = service_tasks.service.job.map(|job| job.iteration);
+    let mut tasks = service_tasks.tasks.clone();
+    tasks.retain(|task| task.job_iteration == iteration && task.desired_state < TaskState::Remove);
+    tasks.sort_by_key(|task| (task.meta.created_at, &task.id));
+    let mut slots: BTreeMap<SlotKey<'a>, Vec<&'a Task>> = BTreeMap::new();
+    for task in tasks {
+        slots.entry(slot_key_of(task)).or_default().push(task);
+    }
+    slots.into_values().map(Slot).collect()
+}
+
+impl<'a> Slot<'a> {
+    fn newest(&self, matches: impl Fn(&Task) -> bool) -> Option<&'a Task> {
+        self.0.iter().rev().copied().find(|task| matches(task))
+    }
+
+    /// The task that runs or is about to run.
+    pub fn live(&self) -> Option<&'a Task> {
+        self.newest(|task| should_run(task) && !has_ended(task))
+    }
+
+    pub fn running(&self) -> Option<&'a Task> {
+        self.newest(|task| should_run(task) && task.status.state() == TaskState::Running)
+    }
+
+    /// Whether the slot needs no further task, because it has one that runs or has done its work.
+    pub fn is_satisfied(&self) -> bool {
+        let is_done = |task: &Task| {
+            let restart = task.spec.restart.as_ref().map(RestartPolicy::condition);
+            let is_one_shot = restart.is_some_and(|restart| restart != RestartCondition::Any);
+            is_completed(task) || is_one_shot && task.status.state() == TaskState::Complete
+        };
+        self.running().is_some() || self.0.last().is_some_and(|task| is_done(task))
+    }
+
+    /// The task whose error or exit shows that the slot is not just starting.
+    pub fn obstacle(&self, state: &ClusterState, now: Timestamp) -> Option<&'a Task> {
+        let Some(live) = self.live() else {
+            let ends = [TaskState::Failed, TaskState::Rejected, TaskState::Complete];
+            let last = self.0.last().copied();
+            return last.filter(|task| ends.contains(&task.status.state()));
+        };
+        if !live.status.err.is_empty() && !self.waits_normally(state, live, now) {
+            return Some(live);
+        }
+        let Some(previous) = self.newest(|task| task.id != live.id) else {
+            // With a task history limit of 1, only the restart delay shows that a task has failed.
+            return live.start_not_before.map(|_| live);
+        };
+        // A failure of an earlier version says nothing about this task.
+        (previous.failed_at.is_some() && previous.spec_version == live.spec_version).then_some(previous)
+    }
+
+    /// Whether the task's error belongs to a normal start, update or drain: the task waits for its health
+    /// check, for what its predecessor still occupies, or for its volume to arrive.
+    fn waits_normally(&self, state: &ClusterState, task: &Task, now: Timestamp) -> bool {
+        let is_stopping = |other: &Task| {
+            !should_run(other) && !has_ended(other) && is_assigned(other) && state.may_run(&other.node_id)
+        };
+        let is_moving = || {
+            let record = DataPlacement::for_task(state, task).record;
+            record.is_some_and(|record| has_open_move(state, &record.node_id))
+        };
+        now.saturating_sub(task.meta.created_at) < START_PERIOD
+            && (task.status.state() == TaskState::Starting
+                || self.newest(is_stopping).is_some()
+                || is_moving())
+    }
+
+    /// The last failed task, if the slot has a running task only because that has just been restarted again.
+    pub fn last_crash(&self, now: Timestamp) -> Option<&'a Task> {
+        let running = self.running()?;
+        let is_within = |at: Option<Timestamp>, period| at.is_some_and(|at| now.saturating_sub(at) < period);
+        let has_crashed = |task: &Task| {
+            task.spec_version == running.spec_version
+                && crash_loop::has_crashed(task)
+                && is_within(task.failed_at, crash_loop::WINDOW)
+        };
+        let crashes = self.0.iter().filter(|task| has_crashed(task)).count();
+        let is_looping = crashes >= crash_loop::MIN_CRASHES && is_within(running.ran_at, STABLE_PERIOD);
+        self.newest(has_crashed).filter(|_| is_looping)
+    }
+}
+
+/// Whether volumes are about to leave the node.
+pub fn has_open_move(state: &ClusterState, node_id: &NodeId) -> bool {
+    let mut moves = state.volume_moves.values();
+    moves.any(|volume_move| volume_move.from == *node_id && !volume_move.phase().is_decided())
+}
+
+/// Says why the task does not run. Omits the output of its health check.
+pub fn cause(task: &Task) -> &str {
+    match task.status.err.as_str() {
+        "" if task.status.state() == TaskState::Complete => "its last task exited with code 0",
+        "" => "its last task failed",
+        error => without_output(error),
+    }
+}
+
+/// The log explains a task that has run. The list of tasks explains one that has not.
+pub fn advice(service: &str, task: Option<&Task>) -> Advice {
+    match task.map(|task| task.status.state()) {
+        Some(TaskState::Failed | TaskState::Complete) => log_advice(service),
+        _ => Advice::run(format!("docker service ps --no-trunc {service}")),
+    }
+}
+
+pub fn log_advice(service: &str) -> Advice {
+    Advice::new(
+        "find the cause in its log",
+        format!("docker service logs --tail 20 {service}"),
+    )
+}
