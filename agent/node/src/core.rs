@@ -3,6 +3,7 @@
 pub mod anycast;
 pub mod container_list;
 pub mod etc_hosts;
+pub mod isolation;
 pub mod local_networks;
 pub mod plan;
 pub mod replacement_address;

@@ -25,6 +25,7 @@ use skep_process::installed::Program;
 use skep_volume::leases::has_frozen_tasks;
 
 use super::{Daemon, State, warnings};
+use crate::core::isolation;
 use crate::core::self_report::Component;
 use crate::io::nat;
 use crate::state::{AgentContext, MemberChannels};
@@ -89,7 +90,16 @@ pub fn damaged_files(context: &AgentContext) -> Vec<PathBuf> {
     })
 }
 
+/// Returns a finding if the managers have removed this node.
+pub fn removal(channels: &MemberChannels) -> Option<Finding> {
+    isolation::removal(&channels.session_status.borrow().last_error)
+}
+
 fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Finding> {
+    // All other problems of a removed node follow from its removal.
+    if let Some(finding) = removal(channels) {
+        return vec![finding];
+    }
     let mut found: Vec<Finding> = channels.self_report.borrow().findings().collect();
     let mut error = |id: &str, text: String, remedy: &str| found.push(Finding::error(id, text, remedy));
     if let Some(network_error) = channels.problem(Component::NetworkStart) {
@@ -158,6 +168,9 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Fin
     }
     found.extend(manager_findings(channels));
     found.extend(warnings::findings(channels));
+    if session.manager.is_none() && is_isolated(channels) {
+        isolation::drop_closed_ports(&mut found);
+    }
     found
 }
 

@@ -173,10 +173,11 @@ async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<
     let name = hostname(&channels).unwrap_or_else(|| channels.node_id.to_string());
     let disk = fullest_disk(&disks(&daemon.context.host_context()).await);
     found.extend(disk.map(|disk| disk_finding(&name, &disk)));
-    // Ignore a stopped manager, because its state is stale.
+    // Ignore a manager that has stopped or was removed, because its state is stale.
+    let is_removed = node_problems::removal(&channels).is_some();
     let manager = channels
         .manager()
-        .filter(|manager| manager.halted().borrow().is_none())?;
+        .filter(|manager| !is_removed && manager.halted().borrow().is_none())?;
     let state = manager.state().borrow().clone();
     let evidence = health::gather_evidence(
         &channels.node_context(),
