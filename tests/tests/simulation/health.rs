@@ -1,12 +1,16 @@
-//! Checks that everything runs again after all faults have healed.
+//! Checks that everything runs again after all faults have healed, and that the swarm counts as healthy only
+//! if that is true.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use skep_manager::Clock;
+use skep_model::api::condition::State;
 use skep_model::{NodeState, TaskState};
+use skep_orchestrator::conditions::{Evidence, evaluate};
 use skep_orchestrator::state::{ClusterState, mode_of, replicas_of, should_run};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::checks;
 use crate::counter::Counter;
@@ -15,6 +19,46 @@ use crate::host::Host;
 use crate::services::Services;
 use crate::world::World;
 
+/// How long the conditions may lag behind the hosts. A node refreshes its description every minute.
+const MAX_EVIDENCE_AGE: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Whether all nodes and services count as working. The other kinds need a data plane or real disks. Leaving
+/// them out can only make the swarm look healthier.
+fn counts_as_healthy() -> bool {
+    let evidence = Evidence {
+        now: Clock::default().now_s(),
+        ..Evidence::default()
+    };
+    let mut conditions = evaluate(&checks::newest_state(), &evidence);
+    conditions.retain(|condition| ["node", "service"].contains(&condition.kind.as_str()));
+    conditions
+        .iter()
+        .all(|condition| condition.state == State::Working)
+}
+
+/// Call this whenever the model's checks fail. `since` is the time from which the swarm has counted as
+/// healthy nevertheless.
+fn assert_is_noticed(since: &mut Option<Instant>, reason: &str) {
+    *since = counts_as_healthy().then(|| since.unwrap_or_else(Instant::now));
+    assert!(
+        since.is_none_or(|since| since.elapsed() < MAX_EVIDENCE_AGE),
+        "the swarm counts as healthy, but {reason}"
+    );
+}
+
+/// Waits until the swarm no longer counts as healthy. The caller has caused a lasting fault.
+pub async fn wait_until_noticed(fault: &str) {
+    let mut since = None;
+    loop {
+        assert_is_noticed(&mut since, fault);
+        if since.is_none() {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Waits until the swarm is healthy. `report_reason` gets the reason why it is not healthy yet.
 pub async fn wait(
     world: &World,
@@ -22,6 +66,7 @@ pub async fn wait(
     counter: &Counter,
     mut report_reason: impl FnMut(String),
 ) {
+    let mut unnoticed_since = None;
     loop {
         let state = checks::newest_state();
         for service in state.services.values() {
@@ -31,9 +76,13 @@ pub async fn wait(
         }
         match check(world, counter).await {
             Ok(()) => return services.check(&checks::newest_state()),
-            Err(reason) => report_reason(format!("{reason:#}")),
+            Err(reason) => {
+                let reason = format!("{reason:#}");
+                assert_is_noticed(&mut unnoticed_since, &reason);
+                report_reason(reason);
+            }
         }
-        sleep(Duration::from_millis(500)).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! The course of one seed: makes a swarm, lets clients and operators work under faults, heals all, and waits
 //! until everything runs. In some seeds, the disk of a manager then goes back to the beginning, and more
-//! faults follow.
+//! faults follow. At the end, one host stays off until the swarm has noticed that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +96,17 @@ impl Scenario {
             self.run_faults(FAULT_DURATION / 4, None).await;
             self.recover().await;
         }
+        self.lose_host().await;
+    }
+
+    /// The last host stays off until the swarm's conditions show that.
+    async fn lose_host(&self) {
+        let host = self.world.hosts.last().expect("a swarm has hosts");
+        tracing::info!(host = host.id, "FAULT a host stays off");
+        host.cut_power(&mut self.world.chance.lock());
+        health::wait_until_noticed("a host is off").await;
+        host.start();
+        self.recover().await;
     }
 
     async fn run_short(&self) {
