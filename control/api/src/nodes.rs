@@ -1,6 +1,6 @@
 //! Handles `docker node ls` (with filters), `inspect`, `update`, `promote`, `demote` and `rm`. Decides when a
 //! manager is shown as unreachable. Refuses a demotion that would lose the quorum. Limits how long a
-//! promotion waits for an earlier demotion.
+//! promotion or removal waits for an earlier demotion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::response::{
 };
 use crate::{Api, label_checks};
 
-/// How long a promotion waits for the end of a demotion.
+/// How long a promotion or removal waits for the end of a demotion.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Whether to show the node as a manager. True for a Raft member, and for a manager that left without being
@@ -148,7 +148,7 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
     empty(StatusCode::OK)
 }
 
-/// Waits until a node that was just demoted has left Raft, so that it can be promoted again.
+/// Waits until a node that was just demoted has left Raft, so that it can be promoted or removed.
 async fn wait_for_demotion(manager: &Manager, node_id: &NodeId) {
     let mut state = manager.state();
     let is_done = |state: &Arc<ClusterState>| state.nodes.get(node_id).is_none_or(|node| node.raft_id == 0);
@@ -163,6 +163,10 @@ async fn wait_for_demotion(manager: &Manager, node_id: &NodeId) {
 pub async fn remove(api: &Api, reference: &str, query: &Query) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let (_, node) = lookup(&manager, |state| name_lookup::node(state, reference)).await?;
+    // `docker node demote NODE && docker node rm NODE` arrives before the node has left Raft.
+    if node.spec.role() == Role::Worker && node.raft_id != 0 && !node.manager_address.is_empty() {
+        wait_for_demotion(&manager, &node.id).await;
+    }
     manager
         .propose(Change::RemoveNode(RemoveNode {
             id: node.id.clone(),
