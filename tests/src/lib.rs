@@ -9,6 +9,7 @@
 //! - [`suite`] runs tests that share one cluster. [`runs`] removes what a run leaves on the machine.
 //! - [`swarm`] queries a swarm, [`http`] sends raw API requests, and [`command`] runs child processes with a
 //!   deadline.
+//! - [`health`] checks that `skep status` reports a fault, and that its advice works.
 //! - [`client`] sends requests from outside the swarm, and [`session`] measures long-lived and new
 //!   connections.
 //! - [`pause`] stops or starves a node's processes. [`small_disk`] gives an agent a disk that tests can fill.
@@ -31,6 +32,7 @@ pub mod dead_plugin;
 mod debian_testing;
 pub mod engine;
 pub mod flows;
+pub mod health;
 pub mod http;
 pub mod images;
 pub mod machines;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
+use skep_tests::health::{Repair, check_fault};
 use skep_tests::suite::{Test, basic};
 use skep_tests::{Cluster, Node, Reply, client, command, swarm, until};
 
@@ -143,7 +144,7 @@ fn rejoining_manager_does_not_disrupt_the_leader(cluster: &Cluster) -> Result<()
         ensure!(status.contains("fix the network of this node first"), "{status}");
         Ok(Some(()))
     });
-    victim.heal()?;
+    check_fault(victim, "no manager responds", Repair::By(&|| victim.heal()))?;
     reported?;
     is_advised?;
     for _ in 0..20 {
@@ -199,7 +200,11 @@ fn killed_node_fails_no_request(cluster: &Cluster) -> Result<()> {
 
 fn restarted_node_serves_again(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(3);
-    node.revive()?;
+    check_fault(
+        cluster.node(1),
+        "node node3 is down",
+        Repair::By(&|| node.revive()),
+    )?;
     swarm::wait_for_nodes(cluster.node(1), 3, DEFAULT_TIMEOUT)?;
     let url = format!("http://{}:8080/", node.address());
     until("node3 serves the published port", DEFAULT_TIMEOUT, || {

@@ -2,6 +2,7 @@
 //! `basics.rs` builds. The tests in `cloud.rs` and in `volumes.rs` share other clusters, and the rest build
 //! their own. `tests/tests/swarm/` has more tests, sorted by topic.
 
+mod advice;
 mod agent_restarts;
 mod alert_rules;
 mod alerts;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
         });
         let others = suite::run_without_fixture(
             &[
+                advice::TESTS,
                 alert_rules::WITHOUT_CLUSTER,
                 doctor::ON_OWN_NODE,
                 node_lifecycle::TESTS,

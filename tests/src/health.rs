@@ -1,0 +1,87 @@
+//! The check for tests that cause a fault: `skep status` must report the fault, its advice must work, and the
+//! status must become `healthy` again.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::node::Node;
+use crate::wait::until;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// How a fault ends.
+#[derive(Clone, Copy)]
+pub enum Repair<'a> {
+    /// The printed command fixes it.
+    Advice,
+    /// The printed command shows the cause, and the test fixes it.
+    AdviceThen(&'a dyn Fn() -> Result<()>),
+    /// No command can help, or the test needs what the command gives up.
+    By(&'a dyn Fn() -> Result<()>),
+}
+
+/// Waits until the node's status is not `healthy` and has a finding that mentions `object`. Then repairs the
+/// fault, and waits until the status is `healthy`.
+pub fn check_fault(node: &Node, object: &str, repair: Repair) -> Result<()> {
+    let command = wait_for_advice(node, object);
+    let advised = command.and_then(|command| match repair {
+        Repair::Advice | Repair::AdviceThen(_) => run(node, &command),
+        Repair::By(_) => Ok(()),
+    });
+    // The test's own repair also runs after a failure, because later tests may share the cluster.
+    if let Repair::AdviceThen(fix) | Repair::By(fix) = repair {
+        fix()?;
+    }
+    advised?;
+    until(&format!("a healthy status after {object:?}"), TIMEOUT, || {
+        let status = status(node)?;
+        ensure!(status["health"] == "healthy", "{}", status["findings"]);
+        Ok(Some(()))
+    })?;
+    Ok(())
+}
+
+fn status(node: &Node) -> Result<Value> {
+    Ok(serde_json::from_str(
+        &node.skep(&["status", "--format", "json"])?,
+    )?)
+}
+
+/// Returns the command of the finding. Empty if it has none.
+fn wait_for_advice(node: &Node, object: &str) -> Result<String> {
+    let (command, _) = until(&format!("a finding about {object:?}"), TIMEOUT, || {
+        let status = status(node)?;
+        ensure!(status["health"] != "healthy", "the status is healthy");
+        let mut findings = status["findings"].as_array().into_iter().flatten();
+        let finding =
+            findings.find(|finding| finding["text"].as_str().is_some_and(|text| text.contains(object)));
+        let finding = finding.with_context(|| status["findings"].to_string())?;
+        let command = finding["advice"]["command"].as_str().unwrap_or_default();
+        let printed = node.skep(&["status", "--all"])?;
+        let is_printed = command.is_empty()
+            || printed
+                .lines()
+                .any(|line| line.ends_with(&format!("run: {command}")));
+        ensure!(is_printed, "{printed}");
+        Ok(Some(command.to_string()))
+    })?;
+    Ok(command)
+}
+
+/// Runs the command on the node. The harness starts `docker` and `skep` itself, because they are not on the
+/// node's path.
+fn run(node: &Node, command: &str) -> Result<()> {
+    ensure!(!command.is_empty(), "the advice has no command");
+    for part in command.split(" && ") {
+        let words: Vec<&str> = part.split(' ').collect();
+        let output = match words.as_slice() {
+            ["docker", arguments @ ..] => node.docker(arguments),
+            ["skep", arguments @ ..] | ["sudo", "skep", arguments @ ..] => node.skep_output(arguments),
+            _ => node.exec(&["sh", "-ec", part]),
+        };
+        output?.ok().with_context(|| format!("the advice {command:?}"))?;
+    }
+    Ok(())
+}

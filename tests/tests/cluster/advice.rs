@@ -1,0 +1,85 @@
+//! Causes faults, and follows the advice of `skep status` until the swarm is healthy. The test has a cluster
+//! of its own, because the advice removes a node.
+
+use anyhow::{Result, ensure};
+use skep_tests::health::{Repair, check_fault};
+use skep_tests::suite::{Test, slow};
+use skep_tests::{Cluster, Node, swarm, until};
+
+use super::DEFAULT_TIMEOUT;
+
+pub const TESTS: &[Test<()>] = &[slow(
+    "printed_advice_ends_each_fault",
+    printed_advice_ends_each_fault,
+)];
+
+fn printed_advice_ends_each_fault(_: &()) -> Result<()> {
+    let cluster = Cluster::builder("advice").nodes(3).build()?;
+    swarm::form(&cluster)?;
+    failing_cron_job(cluster.node(1))?;
+    paused_update(&cluster)?;
+    floating_ip_without_holder(cluster.node(1))?;
+    lost_manager(&cluster)
+}
+
+fn failing_cron_job(node: &Node) -> Result<()> {
+    let create = [
+        "service",
+        "create",
+        "--detach",
+        "--name=dump",
+        "--replicas=0",
+        "--restart-delay=0s",
+    ];
+    let rest = ["--label=skep.cron.schedule=@every 10s", "skep-test", "false"];
+    node.docker_ok(&[&create[..], &rest].concat())?;
+    until("a second run", DEFAULT_TIMEOUT, || {
+        let runs = node.skep(&["cron", "ls", "dump"])?;
+        ensure!(
+            runs.lines().filter(|run| run.contains("failed")).count() >= 2,
+            "{runs}"
+        );
+        Ok(Some(()))
+    })?;
+    let remove = || node.docker_ok(&["service", "rm", "dump"]).map(drop);
+    check_fault(node, "service dump", Repair::AdviceThen(&remove))
+}
+
+fn paused_update(cluster: &Cluster) -> Result<()> {
+    let node = cluster.node(1);
+    swarm::create(cluster, "web", &[], "1/1")?;
+    node.docker_ok(&[
+        "service", "update", "--quiet", "--detach", "--args", "false", "web",
+    ])?;
+    check_fault(node, "the update of service web is paused", Repair::Advice)?;
+    swarm::remove(cluster, &["web"])
+}
+
+fn floating_ip_without_holder(node: &Node) -> Result<()> {
+    let set = |availability: &str| -> Result<()> {
+        for name in ["node1", "node2", "node3"] {
+            // The update fails if the node reports a change at the same time.
+            until("the node's new availability", DEFAULT_TIMEOUT, || {
+                node.docker_ok(&["node", "update", "--availability", availability, name])
+                    .map(Some)
+            })?;
+        }
+        Ok(())
+    };
+    node.skep(&["floating-ip", "add", "192.168.50.100/24"])?;
+    set("drain")?;
+    check_fault(
+        node,
+        "floating IP 192.168.50.100",
+        Repair::AdviceThen(&|| set("active")),
+    )?;
+    node.skep(&["floating-ip", "rm", "192.168.50.100"]).map(drop)
+}
+
+fn lost_manager(cluster: &Cluster) -> Result<()> {
+    let lost = cluster.node(3);
+    lost.kill()?;
+    check_fault(cluster.node(1), "node node3 is down", Repair::Advice)?;
+    lost.revive()?;
+    check_fault(lost, "this node was removed", Repair::Advice)
+}
