@@ -130,7 +130,7 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
         });
         let reason = session.serve(client).await;
         tracing::warn!(%reason, "the session restarts");
-        session.handle_disconnect(reason);
+        session.handle_disconnect(reason, false);
         sleep(RESTART_DELAY).await;
     }
 }
@@ -181,7 +181,7 @@ impl Session {
                 self.acknowledged = 0;
                 self.channels.session_status.send_replace(SessionStatus {
                     manager: Some(manager),
-                    last_error: String::new(),
+                    ..SessionStatus::default()
                 });
                 self.send_node_status(client).await?;
                 self.report_tasks(client).await?;
@@ -200,7 +200,7 @@ impl Session {
             }
             SessionEvent::Log(request) => self.logs.send(request),
             SessionEvent::Tunnel(request) => self.tunnels.open(request),
-            SessionEvent::Disconnected { reason } => self.handle_disconnect(reason),
+            SessionEvent::Disconnected { reason, is_removed } => self.handle_disconnect(reason, is_removed),
         }
         Ok(())
     }
@@ -226,12 +226,13 @@ impl Session {
         self.channels.desired.send_replace(desired);
     }
 
-    fn handle_disconnect(&mut self, reason: String) {
+    fn handle_disconnect(&mut self, reason: String, is_removed: bool) {
         self.connected = false;
         tracing::warn!(%reason, "no session");
         self.channels.session_status.send_replace(SessionStatus {
             manager: None,
             last_error: reason,
+            is_removed,
         });
         // Mark the assignments as incomplete, so that nothing is deleted until the next session has delivered
         // the complete set.

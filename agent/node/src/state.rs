@@ -310,6 +310,8 @@ pub struct SessionStatus {
     /// The `host:port` of the connected manager.
     pub manager: Option<String>,
     pub last_error: String,
+    /// Whether a manager has refused the session because this node was removed from the swarm.
+    pub is_removed: bool,
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! In reading order:
 //! - Messages: [`node_status`] (a node's status), [`wire`] (all other messages), [`secret_contents`]
 //!   (transfer of secrets and configs), [`chunking`] (splitting of large messages), [`task_report`] (task
-//!   states).
+//!   states), `denial` (why a caller is rejected).
 //! - Connections: [`tls`] (peer identity), [`connection_gate`] (closes connections), [`address_overrides`]
 //!   (new addresses of managers), [`channel`] (dialing), [`byte_stream`] (a byte stream inside a call).
 //! - The node's side: [`client`] (its session, and all other calls).
@@ -18,6 +18,7 @@ pub mod chunking;
 pub mod client;
 pub mod connection_gate;
 pub mod core;
+pub(crate) mod denial;
 pub mod node_status;
 pub mod peer_tls;
 pub mod pending_streams;

@@ -3,22 +3,20 @@
 
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
-use skep_orchestrator::authorization::Denied;
 
 /// The findings that blame a firewall for the silence of another node.
 const CLOSED_PORTS: [&str; 4] = ["peer-probes", "peer-vxlan", "peer-wireguard", "peer-manager"];
 
-/// Returns a finding if a manager has refused the node as removed. `session_error` has the response of each
+/// The finding for a node that a manager has refused as removed. `session_error` has the response of each
 /// manager.
-pub fn removal(session_error: &str) -> Option<Finding> {
+pub fn removal(session_error: &str) -> Finding {
     let text = format!("a manager says that this node was removed from the swarm ({session_error})");
     let advice = Advice::new(
         "check that with docker node ls on a manager. Then leave the swarm here, to be able to join again",
         "docker swarm leave --force",
     )
     .giving_up("this node's tasks and its copy of the swarm's state");
-    let is_removed = session_error.contains(&Denied::Removed.to_string());
-    is_removed.then(|| Finding::error("removed", text, advice))
+    Finding::error("removed", text, advice)
 }
 
 /// Drops the advice to open ports. For a node that reaches nobody, the others are more likely to be off.
@@ -29,14 +27,6 @@ pub fn drop_closed_ports(findings: &mut Vec<Finding>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_refusal_counts_as_a_removal() {
-        let silent = "192.0.2.1:2377: it knows no leader";
-        assert_eq!(removal(silent), None);
-        let refused = removal(&format!("{silent}; 192.0.2.2:2377: {}", Denied::Removed));
-        assert_eq!(refused.unwrap().advice.command, "docker swarm leave --force");
-    }
 
     #[test]
     fn silent_nodes_are_not_blamed_on_a_firewall() {

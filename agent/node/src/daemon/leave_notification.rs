@@ -30,6 +30,10 @@ pub(super) async fn notify_managers(
     channels: &MemberChannels,
     progress: impl Fn(String),
 ) -> Result<(), String> {
+    // The managers no longer count a removed node, and would refuse its request.
+    if channels.session_status.borrow().is_removed {
+        return Ok(());
+    }
     let leave = |timeout| channels.client.leave_within(timeout);
     if is_one_of_several_managers(channels) {
         let result = retry_leave(leave, progress).await;

@@ -92,7 +92,10 @@ pub fn damaged_files(context: &AgentContext) -> Vec<PathBuf> {
 
 /// Returns a finding if the managers have removed this node.
 pub fn removal(channels: &MemberChannels) -> Option<Finding> {
-    isolation::removal(&channels.session_status.borrow().last_error)
+    let session = channels.session_status.borrow();
+    session
+        .is_removed
+        .then(|| isolation::removal(&session.last_error))
 }
 
 fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Finding> {

@@ -127,7 +127,11 @@ impl Client {
 
     async fn disconnect(&self) {
         let reason = "gone".to_string();
-        self.send_event(SessionEvent::Disconnected { reason }).await;
+        self.send_event(SessionEvent::Disconnected {
+            reason,
+            is_removed: false,
+        })
+        .await;
     }
 
     /// What the node has sent since the last call, one line for each message.

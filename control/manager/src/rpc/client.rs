@@ -20,6 +20,7 @@ use tonic::{Status, Streaming};
 use super::channel::{ANY_MANAGER, Credentials, Dialer, SESSION_TIMEOUT, Trust, describe_status};
 use super::chunking::Reassembler;
 use super::connection_gate::LastRead;
+use super::denial;
 use super::secret_contents::ContentCache;
 use super::wire::dispatcher_client::DispatcherClient;
 use super::wire::{
@@ -73,6 +74,8 @@ pub enum SessionEvent {
     /// state of all tasks again after the next `Connected`.
     Disconnected {
         reason: String,
+        /// Whether a manager has refused the session because this node was removed from the swarm.
+        is_removed: bool,
     },
 }
 
@@ -143,8 +146,11 @@ struct HandleDropped;
 /// The outcome of trying each manager once.
 enum RoundOutcome {
     Served,
-    /// No manager accepted a session. The text lists each manager's reason.
-    Refused(String),
+    /// No manager accepted a session. `reason` lists each manager's reason.
+    Refused {
+        reason: String,
+        is_removed: bool,
+    },
 }
 
 /// A manager's response to a session request.
@@ -172,10 +178,11 @@ impl SessionClient {
                     backoff = INITIAL_BACKOFF;
                     last_reason.clear();
                 }
-                Ok(RoundOutcome::Refused(reason)) if reason == last_reason => {}
-                Ok(RoundOutcome::Refused(reason)) => {
+                Ok(RoundOutcome::Refused { reason, .. }) if reason == last_reason => {}
+                Ok(RoundOutcome::Refused { reason, is_removed }) => {
                     last_reason.clone_from(&reason);
-                    if self.emit(SessionEvent::Disconnected { reason }).await.is_err() {
+                    let event = SessionEvent::Disconnected { reason, is_removed };
+                    if self.emit(event).await.is_err() {
                         return;
                     }
                 }
@@ -203,6 +210,7 @@ impl SessionClient {
         // The reason why each manager failed. The map is sorted by address, so that the same reasons always
         // produce the same message.
         let mut reasons = BTreeMap::new();
+        let mut is_removed = false;
         while let Some(address) = candidates.pop_front() {
             let opened = self.open(&address).await;
             match opened {
@@ -221,7 +229,9 @@ impl SessionClient {
                     let manager = address.clone();
                     self.emit(SessionEvent::Connected { manager }).await?;
                     let reason = self.serve_until_replaced(&address, *session).await?;
-                    self.emit(SessionEvent::Disconnected { reason }).await?;
+                    let is_removed = false;
+                    self.emit(SessionEvent::Disconnected { reason, is_removed })
+                        .await?;
                     return Ok(RoundOutcome::Served);
                 }
                 Ok(OpenOutcome::Redirect(leader)) if !leader.is_empty() && redirects < MAX_REDIRECTS => {
@@ -232,6 +242,7 @@ impl SessionClient {
                     reasons.insert(address, "it knows no leader".to_string());
                 }
                 Err(status) => {
+                    is_removed |= denial::is_removal(&status);
                     reasons.insert(address, describe_status(&status));
                 }
             }
@@ -245,7 +256,8 @@ impl SessionClient {
         let reasons = reasons
             .into_iter()
             .map(|(address, reason)| format!("{address}: {reason}"));
-        Ok(RoundOutcome::Refused(reasons.collect::<Vec<_>>().join("; ")))
+        let reason = reasons.collect::<Vec<_>>().join("; ");
+        Ok(RoundOutcome::Refused { reason, is_removed })
     }
 
     async fn emit(&self, event: SessionEvent) -> Result<(), HandleDropped> {

@@ -26,6 +26,7 @@ use tower::{Layer, Service};
 use super::node_limits::{self, Budget, Call, Class};
 use crate::raft::group::Group;
 use crate::rpc::connection_gate::Peer;
+use crate::rpc::denial;
 
 include!(concat!(env!("OUT_DIR"), "/access.rs"));
 
@@ -264,7 +265,7 @@ impl Authorizer {
         };
         match self.admit(&claims, access) {
             Ok(()) => Ok(Some(Caller(claims))),
-            Err(denied) => Err(Status::permission_denied(denied.to_string())),
+            Err(denied) => Err(denial::to_status(denied)),
         }
     }
 }

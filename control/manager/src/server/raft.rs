@@ -15,6 +15,7 @@ use crate::raft::peer_discovery::handle_announcement;
 use crate::raft::record::VoteRecord;
 use crate::raft::request_validation::admit_snapshot;
 use crate::raft::types::*;
+use crate::rpc::denial;
 use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;
 
@@ -98,7 +99,7 @@ impl Raft for ServerState {
         // Check again that the sender is a member, because receiving the snapshot may have taken a long time.
         self.authorizer
             .admit(&claims, Access::Member)
-            .map_err(|denied| Status::permission_denied(denied.to_string()))?;
+            .map_err(denial::to_status)?;
         let reply = handlers::install_snapshot(&self.group, vote, meta, data).await?;
         Ok(Response::new(reply))
     }

@@ -39,7 +39,7 @@ async fn session_survives_delayed_leader_pings() {
     while seen < 2 {
         match next(&mut handle).await {
             SessionEvent::CommitProof(_) => seen += 1,
-            SessionEvent::Disconnected { reason } => panic!("{reason}"),
+            SessionEvent::Disconnected { reason, .. } => panic!("{reason}"),
             _ => {}
         }
     }
