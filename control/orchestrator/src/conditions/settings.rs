@@ -46,6 +46,8 @@ fn level_raise_is_near(state: &ClusterState, evidence: &Evidence) -> Option<Find
     (left <= LEVEL_NOTICE_SECS).then(|| Finding::warning("feature-level", text, advice))
 }
 
+/// Only a delivered alert shows that the channel works. Skep sends no messages just to find that out.
+///
 /// A broken alert channel triggers no alert, because that alert could not be delivered.
 pub fn alert_channel(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
@@ -55,8 +57,13 @@ pub fn alert_channel(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
             let explanation = "fix the server, or give another address with skep alert on. Then try it";
             Finding::warning("alerts", text, Advice::new(explanation, "skep alert test"))
         });
-        let condition = Condition::working("", now).with_findings(finding, now);
-        condition.reported(Reporting::WithoutAlert)
+        let condition = match channel.delivered_at {
+            Some(at) => Condition::working("", at.saturating_mul(SECOND)),
+            None => Condition::starting(""),
+        };
+        condition
+            .with_findings(finding, now)
+            .reported(Reporting::WithoutAlert)
     });
     channels.collect()
 }

@@ -207,8 +207,8 @@ fn node_cases() -> Vec<Case> {
         ),
         case(
             "alert-channel",
-            |_| (),
             |s| s.evidence.alert_channel = Some(AlertChannel::default()),
+            |s| s.evidence.alert_channel.get_or_insert_default().delivered_at = Some(1),
             |s| s.evidence.alert_channel.get_or_insert_default().error = Some("it returned 500".to_string()),
         ),
     ]
@@ -335,6 +335,14 @@ fn a_floating_ip_without_a_majority_or_after_a_recovery_is_explained() {
             .contains("switch off the lost hosts")
     };
     assert!(found.iter().any(is_explained), "{found:?}");
+}
+
+#[test]
+fn an_alert_channel_that_was_never_used_is_quiet_but_not_working() {
+    let mut swarm = Swarm::new();
+    swarm.evidence.alert_channel = Some(AlertChannel::default());
+    assert_eq!(swarm.states("alert-channel"), ["starting"]);
+    assert_eq!(swarm.texts(), [""; 0]);
 }
 
 #[test]

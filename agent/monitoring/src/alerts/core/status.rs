@@ -61,6 +61,7 @@ pub fn alert_channel(state: &ClusterState) -> Option<AlertChannel> {
     let StoredAlerts { webhook, tracker, .. } = stored_alerts(state)?;
     Some(AlertChannel {
         server: host(&webhook.url).unwrap_or_default(),
+        delivered_at: tracker.delivered_at,
         error: (tracker.failures > 0).then_some(tracker.error),
     })
 }

@@ -33,6 +33,8 @@ pub struct AlertTracker {
     pub error: String,
     /// Earliest time of the next retry, in Unix seconds.
     pub next_at: i64,
+    /// Time of the last successful delivery, in Unix seconds.
+    pub delivered_at: Option<i64>,
 }
 
 /// A health issue, and the state of its alert. Times are in Unix seconds.
@@ -183,6 +185,7 @@ impl AlertTracker {
             self.issues.insert(key, sent);
         }
         (self.failures, self.next_at) = (0, 0);
+        self.delivered_at = Some(now);
         self.error.clear();
     }
 

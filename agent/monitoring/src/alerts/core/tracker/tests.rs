@@ -54,6 +54,7 @@ fn issue_fires_once_and_resolves_once() {
     fixture.watch(0, 3600, |now| now < 1800);
     let expected = [(130, "+service/web"), (1830, "-service/web")];
     assert_eq!(fixture.sent, expected.map(|(now, text)| (now, text.to_string())));
+    assert!(fixture.tracker.delivered_at.take().is_some());
     assert_eq!(fixture.tracker, AlertTracker::default());
 }
 
@@ -129,6 +130,7 @@ fn alerts_are_resent_after_webhook_failure() {
     fixture.watch(1000, 2000, |_| false);
     let texts: Vec<&str> = fixture.sent.iter().map(|(_, text)| text.as_str()).collect();
     assert_eq!(texts, ["-service/web"]);
+    assert!(fixture.tracker.delivered_at.take().is_some());
     assert_eq!(fixture.tracker, AlertTracker::default());
 }
 
