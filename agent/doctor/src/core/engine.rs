@@ -7,7 +7,7 @@ use skep_docker::socket::listen_addresses::{ListenConfig, TCP_BYPASS_REMEDY, tcp
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 
-const INSTALL_REMEDY: &str = "install the Docker Engine, for example: apt install docker.io";
+const INSTALL_COMMAND: &str = "apt install docker.io";
 
 /// The state of Docker's systemd unit, which explains why the Engine does not respond.
 #[derive(Debug, Default)]
@@ -23,7 +23,8 @@ pub struct UnitStatus {
 pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
     let text = format!("the Docker Engine does not respond: {error}");
     if !unit.is_installed {
-        return Finding::error("docker", text, INSTALL_REMEDY);
+        let advice = Advice::new("install the Docker Engine, for example", INSTALL_COMMAND);
+        return Finding::error("docker", text, advice);
     }
     if !unit.has_failed {
         return Finding::error("docker", text, Advice::run("systemctl start docker"));
@@ -61,14 +62,20 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
         found.push(Finding::error(
             "docker-swarm",
             "the Docker Engine is in Swarm mode, which Skep replaces",
-            "skep migrate plan shows how to move this swarm. Do not leave it before: on the last manager, docker swarm leave \
-             deletes all services, configs and secrets",
+            Advice::new(
+                "do not leave this swarm: on the last manager, docker swarm leave deletes all services, \
+                 configs and secrets. See how to move it",
+                "skep migrate plan",
+            ),
         ));
     } else if !info.live_restore && !is_pre_install {
         found.push(Finding::warning(
             "docker-live-restore",
             "Docker's live-restore is off: a restart of Docker stops the containers of this node",
-            "add \"live-restore\": true to the settings in /etc/docker/daemon.json, then systemctl reload docker",
+            Advice::new(
+                "add \"live-restore\": true to the settings in /etc/docker/daemon.json, and reload them",
+                "systemctl reload docker",
+            ),
         ));
     }
     // `native` is the counterpart of `vfs` in the containerd image store.
@@ -127,7 +134,7 @@ mod tests {
     #[test]
     fn unresponsive_engine_gets_matching_remedy() {
         let remedy = |unit: &UnitStatus| unresponsive("connection refused", unit);
-        assert_eq!(remedy(&UnitStatus::default()).advice.explanation, INSTALL_REMEDY);
+        assert_eq!(remedy(&UnitStatus::default()).advice.command, INSTALL_COMMAND);
         let stopped = UnitStatus {
             is_installed: true,
             ..UnitStatus::default()

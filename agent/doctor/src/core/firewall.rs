@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
 use skep_network::firewall::core::gwbridge_rules;
@@ -173,12 +174,14 @@ fn check_forwarding(facts: &Facts) -> Option<Finding> {
     let text = format!("the firewall blocks outbound traffic from containers on overlay networks: {rule}");
     let remedy = match name.as_str() {
         "iptables" => {
-            "iptables -P FORWARD ACCEPT, or let Docker keep its rules (its option iptables)".to_string()
+            let explanation = "let Docker keep its rules (its option iptables), or forward all packets";
+            Advice::new(explanation, "iptables -P FORWARD ACCEPT")
+                .giving_up("the filtering of forwarded packets")
         }
-        FIREWALLD => TRUST_INTERFACES_COMMAND.to_string(),
+        FIREWALLD => Advice::run(TRUST_INTERFACES_COMMAND),
         table => format!(
             "add to table {table}: iifname \"{GATEWAY_BRIDGE}\" accept; iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
-        ),
+        ).into(),
     };
     Some(Finding::error("firewall-forward", text, remedy))
 }
@@ -194,10 +197,11 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
     let (name, rule) = blocking_rule(facts, &packet)?;
     let text = format!("the firewall blocks DNS queries from containers on overlay networks: {rule}");
     let remedy = match name.as_str() {
-        FIREWALLD => TRUST_INTERFACES_COMMAND.to_string(),
+        FIREWALLD => Advice::run(TRUST_INTERFACES_COMMAND),
         table => format!(
             "add to table {table} (often in /etc/nftables.conf): iifname \"skep*\" ip daddr {RESOLVER} accept"
-        ),
+        )
+        .into(),
     };
     Some(Finding::error("firewall-dns", text, remedy))
 }
@@ -226,7 +230,7 @@ fn check_iptables_variants(facts: &Facts) -> Option<Finding> {
         Finding::warning(
             "iptables-variants",
             "there are rules of both variants of iptables, legacy and nft: packets must pass both, and each command shows only its own",
-            "choose one by update-alternatives --config iptables, and reboot",
+            Advice::new("choose one, and then reboot", "update-alternatives --config iptables"),
         )
     })
 }
@@ -270,7 +274,7 @@ mod tests {
             "{found:?}"
         );
         assert_eq!(
-            found.advice.explanation,
+            found.advice.command,
             "iptables -I INPUT -s 10.0.0.2,10.0.0.3 -p tcp -m multiport --dports 2377 -j ACCEPT && \
              iptables -I INPUT -s 10.0.0.2,10.0.0.3 -p udp -m multiport --dports 4789,7946 -j ACCEPT"
         );
@@ -293,7 +297,7 @@ mod tests {
             ..facts(include_str!("recorded/ufw.txt"), json!({}))
         });
         assert_eq!(
-            ufw.advice.explanation,
+            ufw.advice.command,
             "for node in 10.0.0.2 10.0.0.3; do ufw allow from $node to any port 2377 proto tcp && \
              ufw allow from $node to any port 4789,7946 proto udp; done"
         );
@@ -305,7 +309,7 @@ mod tests {
         });
         let remedies: Vec<&str> = found
             .iter()
-            .map(|finding| finding.advice.explanation.as_str())
+            .map(|finding| finding.advice.command.as_str())
             .collect();
         let expected = [
             "firewall-cmd --permanent --zone=public --add-rich-rule=\"rule family=ipv4 source address=10.0.0.2 port port=4789 protocol=udp accept\" && firewall-cmd --reload",
@@ -335,7 +339,7 @@ mod tests {
 
         // The other variant of iptables drops the packet.
         host.saved.push("*filter\n:INPUT DROP [0:0]\nCOMMIT".to_string());
-        let remedy = check_ports(&host).unwrap().advice.explanation;
+        let remedy = check_ports(&host).unwrap().advice.to_string();
         assert!(!remedy.contains("ufw"), "{remedy}");
     }
 

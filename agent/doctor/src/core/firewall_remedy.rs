@@ -3,6 +3,8 @@
 
 use std::net::Ipv4Addr;
 
+use skep_model::api::advice::Advice;
+
 /// With more nodes than this, the command shows a placeholder instead of their addresses.
 const MAX_LISTED_NODES: usize = 20;
 
@@ -16,14 +18,19 @@ pub enum Frontend<'a> {
     Nftables(&'a str),
 }
 
-/// Builds the command that opens the `closed` protocols and ports to `peers`.
-pub fn open_ports(frontend: &Frontend<'_>, peers: &[Ipv4Addr], closed: &[(&str, u16)]) -> String {
+/// Says how to open the `closed` protocols and ports to `peers`. A text with a placeholder, or with rules for
+/// a file, cannot be pasted, so it is an explanation.
+pub fn open_ports(frontend: &Frontend<'_>, peers: &[Ipv4Addr], closed: &[(&str, u16)]) -> Advice {
     let nodes: Vec<String> = peers.iter().map(ToString::to_string).collect();
     if !(1..=MAX_LISTED_NODES).contains(&nodes.len()) {
         let command = for_nodes(frontend, &["ADDRESS".to_string()], closed);
-        return format!("for the address of each other node: {command}");
+        return format!("for the address of each other node: {command}").into();
     }
-    for_nodes(frontend, &nodes, closed)
+    let text = for_nodes(frontend, &nodes, closed);
+    match frontend {
+        Frontend::Nftables(_) => text.into(),
+        Frontend::Firewalld(_) | Frontend::Ufw | Frontend::Iptables => Advice::run(text),
+    }
 }
 
 fn for_nodes(frontend: &Frontend<'_>, nodes: &[String], closed: &[(&str, u16)]) -> String {

@@ -59,7 +59,10 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = check_kernel(facts);
     for (command, package) in &facts.missing_commands {
         let text = format!("the command {command} is not installed, and Skep needs it");
-        let remedy = format!("install the package {package}, for example: apt install {package}");
+        let remedy = Advice::new(
+            format!("install the package {package}, for example"),
+            format!("apt install {package}"),
+        );
         found.push(Finding::error("commands", text, remedy));
     }
     found.extend(check_nft_rules(facts));
@@ -80,21 +83,24 @@ fn check_kernel(facts: &Facts) -> Vec<Finding> {
     }
     if let Some(error) = &facts.vxlan {
         let text = format!("the kernel cannot create VXLAN devices, which carry overlay networks: {error}");
-        let remedy = "modprobe vxlan, or install a kernel that has it";
+        let remedy = Advice::new(
+            "install a kernel that has VXLAN, or load its module",
+            "modprobe vxlan",
+        );
         found.push(Finding::error("vxlan", text, remedy));
     }
     if !facts.has_bpffs {
         found.push(Finding::error(
             "bpffs",
             "no bpf file system is mounted on /sys/fs/bpf, so the network of this node does not come up",
-            "mount -t bpf bpf /sys/fs/bpf",
+            Advice::run("mount -t bpf bpf /sys/fs/bpf"),
         ));
     }
     if !facts.has_cgroup2 {
         found.push(Finding::error(
             "cgroup2",
             "no cgroup2 file system is mounted, so this host does not reach published ports of the swarm",
-            "mkdir -p /sys/fs/cgroup/unified && mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified",
+            Advice::run("mkdir -p /sys/fs/cgroup/unified && mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified"),
         ));
     }
     found
@@ -118,7 +124,10 @@ fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
     let path = path.display();
     if space.is_read_only {
         let text = format!("the disk of {path} is read-only");
-        let remedy = format!("check dmesg for the reason, then mount -o remount,rw the disk of {path}");
+        let remedy = Advice::new(
+            "fix the reason that the kernel logs, and mount the disk writable",
+            "dmesg",
+        );
         return Some(Finding::error("disk", text, remedy));
     }
     let text = if let Some(free) = space.bytes.filter(|free| *free < MIN_FREE_BYTES) {
@@ -130,7 +139,8 @@ fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
         let free = space.files.filter(|free| *free < MIN_FREE_INODES)?;
         format!("the disk of {path} can hold only {free} more files (inodes)")
     };
-    let remedy = "docker system prune, or a larger disk";
+    let remedy = Advice::new("enlarge the disk, or free up space", "docker system prune")
+        .giving_up("stopped containers, unused networks, dangling images and the build cache");
     Some(Finding::error("disk", text, remedy))
 }
 
@@ -159,7 +169,10 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
         found.push(Finding::warning(
             "time",
             "no time service synchronizes this host's clock, and nodes whose clocks differ refuse each other's certificates",
-            "timedatectl set-ntp true. If there is no such service: apt install systemd-timesyncd",
+            Advice::new(
+                "install a time service such as systemd-timesyncd, and turn it on",
+                "timedatectl set-ntp true",
+            ),
         ));
     }
     found
@@ -187,8 +200,9 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
         let protocol_name = protocol.to_uppercase();
         let text = format!("another process or device uses {protocol_name} {port}, which Skep needs");
         let flag = if *protocol == "tcp" { "t" } else { "u" };
-        let remedy = format!(
-            "stop what uses it: ss -l{flag}np 'sport = :{port}' names the process; ip -d link show type vxlan shows devices"
+        let remedy = Advice::new(
+            "stop the process or VXLAN device that uses it",
+            format!("ss -l{flag}np 'sport = :{port}' && ip -d link show type vxlan"),
         );
         found.push(Finding::error("ports-in-use", text, remedy));
     }
@@ -220,8 +234,11 @@ fn check_certificate(facts: &Facts) -> Option<Finding> {
     } else {
         return None;
     };
-    let remedy = "set the clock if it is wrong, and see journalctl -u skep for why it is not renewed. If it has expired: docker swarm \
-                  leave --force, and join again";
+    let remedy = Advice::new(
+        "set the clock if it is wrong. If the certificate has expired, use docker swarm leave --force, and \
+         join again. The log says why it is not renewed",
+        "journalctl -u skep -n 50",
+    );
     Some(Finding::error("certificate", text, remedy))
 }
 

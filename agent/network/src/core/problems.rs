@@ -1,56 +1,63 @@
-//! Problems of this node's network, and their remedies. `skep status` and `skep doctor` show them, by default
+//! Problems of this node's network, and their advice. `skep status` and `skep doctor` show them, by default
 //! with the id `network-problem`.
 
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, Severity};
 
-/// The remedy for problems that only the agent can fix, or that the agent's log explains in more detail.
-const RETRY_REMEDY: &str = "the agent retries automatically; see journalctl -u skep";
+/// The advice for problems that only the agent can fix, or that the agent's log explains in more detail.
+pub fn retry_advice() -> Advice {
+    Advice::new(
+        "the agent retries automatically; see its log",
+        "journalctl -u skep -n 50",
+    )
+}
 
-pub const PORT_REMEDY: &str = "stop what has the port (ss -tulnp names it), or publish another one";
-/// The remedy for disabled IP forwarding. Skep does not enable forwarding if dockerd's firewall rules are
-/// missing, because the host would then be an open router.
-pub const FORWARDING_REMEDY: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
-pub const ADDRESS_REMEDY: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
+pub fn port_advice() -> Advice {
+    Advice::new(
+        "publish another port, or stop the program that has it",
+        "ss -tulnp",
+    )
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     pub text: String,
-    pub remedy: String,
+    advice: Advice,
     /// The id of this problem's [`Finding`].
     id: &'static str,
     severity: Severity,
 }
 
 impl Problem {
-    pub fn new(text: impl Into<String>, remedy: impl Into<String>) -> Problem {
+    pub fn new(text: impl Into<String>, advice: impl Into<Advice>) -> Problem {
         Problem {
             text: text.into(),
-            remedy: remedy.into(),
+            advice: advice.into(),
             id: "network-problem",
             severity: Severity::Error,
         }
     }
 
     /// Creates a warning, which is a problem that has not broken anything yet.
-    pub fn warning(id: &'static str, text: String, remedy: &str) -> Problem {
+    pub fn warning(id: &'static str, text: String, advice: impl Into<Advice>) -> Problem {
         Problem {
             id,
             severity: Severity::Warning,
-            ..Problem::new(text, remedy)
+            ..Problem::new(text, advice)
         }
     }
 
     pub fn finding(&self) -> Finding {
         Finding {
             severity: self.severity,
-            ..Finding::error(self.id, &self.text, &self.remedy)
+            ..Finding::error(self.id, &self.text, self.advice.clone())
         }
     }
 }
 
 impl From<String> for Problem {
     fn from(text: String) -> Problem {
-        Problem::new(text, RETRY_REMEDY)
+        Problem::new(text, retry_advice())
     }
 }
 

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_manager::{NodeStatus, Reachability};
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_model::{Address, Dsr, FullDisk, NodeDescription, ProviderReport, TunnelKey};
 
@@ -50,15 +51,21 @@ impl Component {
 
     /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. Returns `None`
     /// if they depend on further facts; `daemon/node_problems.rs` then chooses them.
-    fn advice(self) -> Option<(&'static str, &'static str)> {
+    fn advice(self) -> Option<(&'static str, Advice)> {
         match self {
             Component::Metrics => Some((
                 "metrics",
-                "ss -ltnp shows who has the port. Choose another one: skep metrics on --listen PORT",
+                Advice::new(
+                    "choose another port with skep metrics on --listen PORT, or stop the program that has it",
+                    "ss -ltnp",
+                ),
             )),
             Component::Anycast => Some((
                 "network-problem",
-                "the agent retries every second; see ip route show table 7946",
+                Advice::new(
+                    "the agent retries every second; see its routes",
+                    "ip route show table 7946",
+                ),
             )),
             _ => None,
         }

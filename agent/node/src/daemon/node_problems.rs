@@ -18,7 +18,7 @@ use skep_model::api::advice::Advice;
 use skep_model::api::agent_report::{AgentReport, MemberInfo};
 use skep_model::api::finding::Finding;
 use skep_network::connectivity::core::messages::data_path_port;
-use skep_network::core::problems::Problem;
+use skep_network::core::problems::{Problem, retry_advice};
 use skep_network::encryption::core::tunnel;
 use skep_network::peers::core::peer_addresses;
 use skep_process::installed::Program;
@@ -39,7 +39,6 @@ const RECONNECT_REMEDY: &str =
     "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
 const ADDRESS_LOST_REMEDY: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
     address of one manager. If you copied a backup to this host, run `docker swarm init --force-new-cluster`";
-const SEE_LOG_REMEDY: &str = "the agent retries automatically; see journalctl -u skep";
 
 /// Lists the problems that the agent already knows of. Sends no requests and runs no checks.
 pub fn findings(daemon: &Daemon) -> Vec<Finding> {
@@ -104,11 +103,14 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Fin
         return vec![finding];
     }
     let mut found: Vec<Finding> = channels.self_report.borrow().findings().collect();
-    let mut error = |id: &str, text: String, remedy: &str| found.push(Finding::error(id, text, remedy));
+    let mut error = |id: &str, text: String, advice: Advice| found.push(Finding::error(id, text, advice));
     if let Some(network_error) = channels.problem(Component::NetworkStart) {
         let remedy = match lacks_address(channels) {
-            true => ADDRESS_LOST_REMEDY,
-            false => "sudo skep doctor checks for the cause; the agent retries automatically",
+            true => Advice::from(ADDRESS_LOST_REMEDY),
+            false => Advice::new(
+                "the agent retries automatically; find the cause",
+                "sudo skep doctor",
+            ),
         };
         error("network", format!("{NOT_UP}: {network_error}"), remedy);
     }
@@ -124,18 +126,19 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Fin
             "storage",
             text,
             "free up space on that disk, or mount it writable. Until then, this node gets no new tasks, and its manager may stop; both resume \
-             automatically",
+             automatically".into(),
         );
     } else if is_waiting_for_disk {
         error(
             "storage",
             "the manager of this node has stopped, because its disk took no writes".to_string(),
-            "free up space on the disk of the agent's state directory: the manager restarts automatically",
+            "free up space on the disk of the agent's state directory: the manager restarts automatically"
+                .into(),
         );
     }
     let role = channels.role_status.borrow().clone();
     if !role.error.is_empty() {
-        error("role", role.error, SEE_LOG_REMEDY);
+        error("role", role.error, retry_advice());
     }
     let session = channels.session_status.borrow().clone();
     if session.manager.is_none() && !session.last_error.is_empty() {
@@ -152,7 +155,7 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Fin
         error(
             "session",
             format!("no manager responds to this node: {}", session.last_error),
-            &remedy,
+            remedy.into(),
         );
     }
     if let Some(network) = &*channels.network.borrow() {
@@ -249,9 +252,12 @@ pub fn agent_report(daemon: &Daemon) -> AgentReport {
 /// Lists the programs that the agent cannot start. `skep status` omits them, because a node that does not use
 /// their features is healthy.
 fn program_findings() -> Vec<Finding> {
-    let remedy = "finish or repeat the installation of Skep, and then run systemctl restart skep";
+    let remedy = Advice::new(
+        "finish or repeat the installation of Skep, and restart it",
+        "systemctl restart skep",
+    );
     let errors = in_place(|| Program::ALL.map(|program| program.open().err()));
-    let finding = |error| Finding::warning("programs", chain(&error), remedy);
+    let finding = |error| Finding::warning("programs", chain(&error), remedy.clone());
     errors.into_iter().flatten().map(finding).collect()
 }
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::Assignments;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_network::connectivity::core::messages::FaultFormatter;
 use skep_orchestrator::clock_skew;
@@ -50,7 +51,7 @@ pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
         Some(Finding::error(
             "clock",
             format!("the clock of this host is {text}"),
-            format!("{remedy}, for example: timedatectl set-ntp true"),
+            Advice::new(remedy, "timedatectl set-ntp true"),
         ))
     }));
     findings

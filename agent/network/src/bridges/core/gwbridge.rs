@@ -11,6 +11,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
 use serde::{Deserialize, Serialize};
 use skep_ebpf_loader::{GwbridgeEntry, UplinkEntry};
 use skep_model::GWBRIDGE;
+use skep_model::api::advice::Advice;
 
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::problems::Problem;
@@ -107,7 +108,10 @@ pub fn missing_aliases(
         format!(
             "{GWBRIDGE} {cause}: firewall rules that name it or its subnet miss some containers, these do not reach this host at their gateway, and IPv6 clients do not reach their ports"
         ),
-        "remove the network docker_gwbridge if it exists, then run: docker network create -o com.docker.network.bridge.name=docker_gwbridge docker_gwbridge",
+        Advice::new(
+            "remove the network docker_gwbridge if it exists, and create it",
+            "docker network create -o com.docker.network.bridge.name=docker_gwbridge docker_gwbridge",
+        ),
     ))
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_failover::DEFAULT_PORT as PROBE_PORT;
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_model::{Assignments, PeerAssignment, parse_ip};
 
@@ -249,9 +250,10 @@ impl FaultFormatter<'_> {
             "unencrypted networks cross public addresses between this node and {}: others on the path can read and forge their packets",
             self.names(&peers)
         );
-        let remedy = "open UDP 7947 and 7948 between the hosts, then run on a manager: skep swarm encrypt-all on. To accept the risk: \
-                      skep swarm encrypt-all off --allow-public";
-        Some(Finding::warning("unencrypted", text, remedy))
+        let explanation = "accept the risk with skep swarm encrypt-all off --allow-public. Or open UDP 7947 \
+                           and 7948 between the hosts, and turn encryption on from a manager";
+        let advice = Advice::new(explanation, "skep swarm encrypt-all on");
+        Some(Finding::warning("unencrypted", text, advice))
     }
 
     fn peer(&self, node: u32) -> Option<&PeerAssignment> {

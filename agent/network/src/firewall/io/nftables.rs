@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use skep_model::api::advice::Advice;
+
 use crate::NetworkError;
 use crate::access::core::{confined_bridges, deny_list};
 use crate::core::nft_syntax::delete_table;
-use crate::core::problems::{FORWARDING_REMEDY, Problem, Problems};
+use crate::core::problems::{Problem, Problems};
 use crate::dns::core::rate_limit;
 use crate::firewall::core::notrack::NOTRACK_SCRIPT;
 use crate::firewall::core::ruleset::TABLE;
@@ -21,7 +23,12 @@ use crate::io::{nft, sysctl};
 pub fn check_forwarding(problems: &mut Problems) -> Result<(), NetworkError> {
     if !sysctl::is_forwarding()? {
         let text = "net.ipv4.ip_forward is 0: containers do not reach the outside";
-        problems.push(Problem::new(text, FORWARDING_REMEDY));
+        // Skep does not enable forwarding if dockerd's firewall rules are missing, because the host would
+        // then be an open router.
+        let command =
+            "sysctl -w net.ipv4.ip_forward=1 && echo net.ipv4.ip_forward=1 >>/etc/sysctl.d/99-skep.conf";
+        let advice = Advice::new("enable it, also for the next boot", command);
+        problems.push(Problem::new(text, advice));
     }
     Ok(())
 }

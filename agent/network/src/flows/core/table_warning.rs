@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use skep_ebpf_loader::FlowReport;
+use skep_model::api::advice::Advice;
 
 use crate::core::problems::Problem;
 
@@ -16,8 +17,8 @@ const LOW_WATERMARK_PERCENT: u64 = 70;
 /// How long the warning stays after connections were evicted from the full table.
 const EVICTION_WARNING_DURATION: Duration = Duration::from_secs(600);
 
-const REMEDY: &str = "skep net capacity shows the numbers, and skep flows who connects. Block unwanted clients with skep.ingress.allow, \
-                      or spread the tasks over more nodes";
+const REMEDY: &str = "block unwanted clients with skep.ingress.allow, or spread the tasks over more nodes. \
+                      See who connects";
 
 /// Remembers whether the flow table is nearly full, and when connections were last evicted.
 #[derive(Debug, Default)]
@@ -53,7 +54,11 @@ impl FlowPressure {
         } else {
             return None;
         };
-        Some(Problem::warning("flow-table", text, REMEDY))
+        Some(Problem::warning(
+            "flow-table",
+            text,
+            Advice::new(REMEDY, "skep flows"),
+        ))
     }
 }
 

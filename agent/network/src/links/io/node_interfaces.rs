@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::NetworkError;
 use crate::core::constants::RESOLVER;
-use crate::core::problems::{ADDRESS_REMEDY, Problem, Problems};
+use crate::core::problems::{Problem, Problems};
 use crate::io::namespace::Namespace;
 use crate::links::core::interfaces::{Snapshot, are_node_links_intact, overlay_mtu};
 use crate::links::io::netlink::{LinkError, Links};
@@ -54,7 +54,11 @@ impl NodeInterfaces {
         let underlay = snapshot.by_address(self.data_path.ip());
         self.has_underlay = underlay.is_some();
         let Some(underlay) = underlay else {
-            problems.extend(self.outage().map(|text| Problem::new(text, ADDRESS_REMEDY)));
+            // No command is offered: the address usually returns, and a last manager that leaves deletes
+            // the swarm.
+            let advice = "give an interface of this host that address again. If the address has changed for \
+                          good, see docs/guides/disaster-recovery.md";
+            problems.extend(self.outage().map(|text| Problem::new(text, advice)));
             return Ok(());
         };
         let mtu = overlay_mtu(underlay.mtu, self.data_path.ip());

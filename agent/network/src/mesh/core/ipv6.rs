@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_model::api::advice::Advice;
 use skep_model::ingress_ipv6::LABEL;
 use skep_model::{Assignments, PublishedServiceAssignment, TaskAssignment, v4};
 
@@ -72,7 +73,10 @@ pub fn ipv4_only_warnings(service: &str, ports: &BTreeSet<Port>) -> Vec<Problem>
 
 pub fn ipv6_refused_warning(service: &str, cause: &str) -> Problem {
     let text = format!("service {service} refuses IPv6 clients: it {cause}");
-    let remedy =
-        format!("make it listen on [::], or run docker service update --label-add {LABEL}=false {service}");
-    Problem::warning("ipv4-only", text, &remedy)
+    let command = format!("docker service update --detach --label-add {LABEL}=false {service}");
+    let advice = Advice::new(
+        "make it listen on [::], or turn IPv6 off for it on a manager",
+        command,
+    );
+    Problem::warning("ipv4-only", text, advice)
 }

@@ -21,7 +21,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::core::constants::DNS_PORT;
 use crate::core::ports::{Port, group_by_cause, protocol_name};
-use crate::core::problems::{PORT_REMEDY, Problem, Problems};
+use crate::core::problems::{Problem, Problems, port_advice};
 
 /// The ports that this process holds. Dropping the value releases them all.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl PortGuards {
         let causes = causes.map(|(port, error)| (port.number, (protocol_name(port.protocol), chain(error))));
         for (ports, (protocol, error)) in group_by_cause(causes) {
             let text = format!("published port {ports}/{protocol} does not work on this node: {error}");
-            problems.push(Problem::new(text, PORT_REMEDY));
+            problems.push(Problem::new(text, port_advice()));
         }
         failed.into_keys().collect()
     }

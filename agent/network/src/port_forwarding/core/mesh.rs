@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{Protocol, PublishedEntry, published};
+use skep_model::api::advice::Advice;
 
 use crate::access::core::address_set::AddressSet;
 use crate::access::core::deny_list::DenyRules;
@@ -64,7 +65,10 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
             Some(port) => {
                 problems.push(Problem::new(
                     format!("port {port} refuses clients of hosts that are still in Docker Swarm, because its allow list is stricter now"),
-                    "run `skep migrate status` where the move was started",
+                    Advice::new(
+                        "see what is left to do, on the host where the move was started",
+                        "skep migrate status",
+                    ),
                 ));
                 // An empty list would allow all clients, so always include 127.0.0.1.
                 let loopback = AddressSet::from_networks([IpNet::from(IpAddr::V4(Ipv4Addr::LOCALHOST))]);

@@ -12,7 +12,7 @@ use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
 use crate::bridges::core::gwbridge::missing_aliases;
 use crate::bridges::io::aliases;
 use crate::core::ports::published_ports;
-use crate::core::problems::{PORT_REMEDY, Problem};
+use crate::core::problems::{Problem, port_advice};
 use crate::datapath::core::tables;
 use crate::dns::core::{container_table, own_addresses};
 use crate::dns::io::host_settings;
@@ -175,7 +175,7 @@ impl NetworkReconciler {
 
     async fn host_ports(&mut self, run: &mut StepRun) {
         for conflict in self.driver.restore_ports(self.values.snapshot.read(run)).await {
-            run.problems.push(Problem::new(conflict, PORT_REMEDY));
+            run.problems.push(Problem::new(conflict, port_advice()));
         }
     }
 
