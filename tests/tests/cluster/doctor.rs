@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use skep_tests::health::{Repair, check_fault};
 use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, Node, Output, swarm, until};
 
@@ -290,8 +291,17 @@ fn port_in_use(node: &Node) -> Result<()> {
         })
     };
     let found = finds(&["network-problem"]);
-    node.engine(&["rm", "--force", "taker"])?.ok()?;
+    let marked = until("a failing port", DEFAULT_TIMEOUT, || {
+        let status: Value = serde_json::from_str(&node.skep(&["status", "--format", "json"])?)?;
+        let mut conditions = status["conditions"].as_array().into_iter().flatten();
+        let port = conditions.find(|condition| condition["object"] == "web:8080/tcp");
+        ensure!(port.is_some_and(|port| port["state"] == "failing"), "{status}");
+        Ok(Some(()))
+    });
+    let remove = || node.engine(&["rm", "--force", "taker"])?.ok().map(drop);
+    check_fault(node, "published port 8080/tcp", Repair::AdviceThen(&remove))?;
     found?;
+    marked?;
     finds(&[])?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
-use skep_model::{Address, Dsr, FullDisk, NodeDescription, ProviderReport, TunnelKey};
+use skep_model::{Address, Dsr, FullDisk, NodeDescription, ProviderReport, TunnelKey, Unenforced};
 
 /// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the
 /// problems in this order.
@@ -94,6 +94,8 @@ pub struct SelfReport {
     pub provider: Option<ProviderReport>,
     /// See [`NodeDescription::full_disk`].
     pub full_disk: Option<FullDisk>,
+    /// See [`NodeDescription::unenforced`].
+    pub unenforced: Option<Unenforced>,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
     pub unreachable_nodes: Option<BTreeSet<u32>>,
 }
@@ -126,6 +128,19 @@ impl SelfReport {
         self.problems().filter_map(finding)
     }
 
+    /// A network that does not come up puts nothing in force.
+    fn current_unenforced(&self) -> Option<Unenforced> {
+        match self.problem(Component::NetworkStart) {
+            Some(_) => Some(Unenforced {
+                all_ports: true,
+                encryption: true,
+                policy: true,
+                ..Unenforced::default()
+            }),
+            None => self.unenforced.clone(),
+        }
+    }
+
     /// Builds the node status. `fixed` holds the fields that never change while the node is in its swarm.
     /// `engine` is the Docker Engine's description of the node. Without it, the status has no description,
     /// and the managers keep their previous one.
@@ -144,6 +159,7 @@ impl SelfReport {
                 tunnel_keys: self.tunnel_keys.clone(),
                 provider: self.provider.clone(),
                 full_disk: self.full_disk.clone(),
+                unenforced: self.current_unenforced(),
                 agent_version: env!("CARGO_PKG_VERSION").to_string(),
                 ..engine
             }),
@@ -208,6 +224,13 @@ mod tests {
         ] {
             assert_eq!(summary(&[(part, "x")]), ("x".to_string(), false), "{part:?}");
         }
+    }
+
+    #[test]
+    fn a_network_that_is_not_up_enforces_nothing() {
+        let unenforced = |part| with(&[(part, "x")]).current_unenforced();
+        assert!(unenforced(Component::NetworkStart).is_some_and(|found| found.all_ports && found.policy));
+        assert_eq!(unenforced(Component::Storage), None);
     }
 
     #[test]

@@ -2,14 +2,16 @@
 //! (`core/self_report.rs`). Other components write to that report directly. The network and the manager
 //! cannot, because they do not depend on the membership code.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, select_all};
 use skep_manager::{ControlError, Manager};
 use skep_model::api::finding::Finding;
-use skep_model::{NodeDescription, ProviderReport};
+use skep_model::{NodeDescription, ProviderReport, Unenforced};
 use skep_network::Network;
+use skep_network::core::problems::{Affected, Problem, unenforced};
 use tokio::sync::watch;
 
 use crate::core::self_report::Component;
@@ -42,6 +44,7 @@ pub async fn run(
             let dsr = changes.read(network.spoof_test());
             let connectivity = changes.read(network.connectivity());
             let problems = changes.read(network.problems());
+            self_report.unenforced = summarize(&problems, &connectivity.findings);
             self_report.set_problems(Component::Outage, [changes.read(network.outage())]);
             self_report.set_problems(
                 Component::Network,
@@ -66,6 +69,19 @@ pub async fn run(
         });
         select_all(changes.0).await;
     }
+}
+
+/// Summarizes what the network's problems and the faults between nodes keep from working.
+fn summarize(problems: &[Problem], faults: &[Finding]) -> Option<Unenforced> {
+    let mut affected: BTreeSet<Affected> = problems
+        .iter()
+        .flat_map(|problem| &problem.affected)
+        .copied()
+        .collect();
+    if faults.iter().any(|fault| fault.id == "peer-wireguard") {
+        affected.insert(Affected::Encryption);
+    }
+    unenforced(&affected)
 }
 
 /// Futures that complete when a watch channel changes, one for each channel that was read.

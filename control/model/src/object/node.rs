@@ -8,7 +8,7 @@ use crate::cloud_provider::ProviderReport;
 use crate::id::{JoinTokenId, NodeId};
 use crate::json::{Labels, StringEnum};
 use crate::open_enum::{OpenEnum, OptionalEnum, enum_accessors};
-use crate::spec::{GenericResource, NodeSpec, Platform, Role};
+use crate::spec::{GenericResource, NodeSpec, Platform, PortConfig, Protocol, Role};
 use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Message)]
@@ -197,6 +197,9 @@ pub struct NodeDescription {
     /// The fuller one of Docker's and Skep's disks, if it is nearly full.
     #[prost(message, optional, tag = "21")]
     pub full_disk: Option<FullDisk>,
+    /// What the node fails to put in force. Absent if there is nothing. The node's message has the causes.
+    #[prost(message, optional, tag = "22")]
+    pub unenforced: Option<Unenforced>,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
@@ -204,6 +207,35 @@ enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
 impl NodeDescription {
     /// The limit keeps the addresses of 1,000 nodes within one eBPF map.
     pub const MAX_OTHER_ADDRESSES: usize = 32;
+}
+
+/// The parts of the swarm's network configuration that do not work on a node.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Unenforced {
+    /// Published TCP ports.
+    #[prost(uint32, repeated, tag = "1")]
+    pub tcp_ports: Vec<u32>,
+    /// Published UDP ports.
+    #[prost(uint32, repeated, tag = "2")]
+    pub udp_ports: Vec<u32>,
+    /// Whether every published port may be affected, whatever the lists say.
+    #[prost(bool, tag = "3")]
+    pub all_ports: bool,
+    #[prost(bool, tag = "4")]
+    pub encryption: bool,
+    #[prost(bool, tag = "5")]
+    pub policy: bool,
+}
+
+impl Unenforced {
+    pub fn has_port(&self, port: &PortConfig) -> bool {
+        let listed = match port.protocol() {
+            Protocol::Tcp => self.tcp_ports.contains(&port.published_port),
+            Protocol::Udp => self.udp_ports.contains(&port.published_port),
+            Protocol::Sctp => false,
+        };
+        self.all_ports || listed
+    }
 }
 
 /// A disk that is nearly full. Sizes are in bytes.

@@ -1,10 +1,10 @@
 //! The conditions of published ports, floating IPs, encryption and network policy.
 //!
-//! The nodes enforce ports, encryption and policy, and report when that fails. These objects therefore work
-//! only as long as every node that is up confirms that it has no problem.
+//! The nodes enforce ports, encryption and policy, and report what they fail to enforce. These objects work
+//! if every node that is up has reported, and none of them lists the object.
 
 use skep_model::api::advice::Advice;
-use skep_model::api::condition::{Condition, Reporting};
+use skep_model::api::condition::{Condition, Reporting, State};
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
@@ -19,25 +19,58 @@ use crate::swarm_summary::{ServiceTasks, members};
 /// The nodes have this long to agree on a holder after a floating IP or its owners have changed.
 const CLAIM_PERIOD: Nanos = 10 * SECOND;
 
-/// The condition of all objects that the nodes enforce. It names no object yet.
-fn enforcement(state: &ClusterState, now: Timestamp) -> Condition {
-    let mut up = members(state).filter(|node| !nodes::is_down(node));
-    match up.find(|node| !nodes::condition(state, node, now).is_healthy()) {
-        Some(node) => Condition::unknown_because("", format!("node {} does not confirm it", node_name(node))),
-        None => Condition::working("", now),
-    }
+/// What the nodes that are up have reported.
+struct Enforcement<'a> {
+    failures: Vec<(&'a Node, &'a Unenforced)>,
+    /// A node whose report is missing.
+    silent: Option<&'a Node>,
+    now: Timestamp,
 }
 
-fn for_object(condition: &Condition, object: String) -> Condition {
-    Condition {
-        object,
-        ..condition.clone()
+impl<'a> Enforcement<'a> {
+    fn new(state: &'a ClusterState, now: Timestamp) -> Enforcement<'a> {
+        let mut found = Enforcement {
+            failures: Vec::new(),
+            silent: None,
+            now,
+        };
+        for node in members(state).filter(|node| !nodes::is_down(node)) {
+            if matches!(nodes::condition(state, node, now).state, State::Unknown { .. }) {
+                found.silent = Some(node);
+            } else if let Some(description) = &node.description
+                && let Some(unenforced) = &description.unenforced
+            {
+                found.failures.push((node, unenforced));
+            }
+        }
+        found
+    }
+
+    /// The node's own condition reports a failure, with its cause.
+    fn condition(&self, object: &str, is_affected: impl Fn(&Unenforced) -> bool) -> Condition {
+        let failure = self
+            .failures
+            .iter()
+            .find(|(_, unenforced)| is_affected(unenforced));
+        match (failure, self.silent) {
+            (Some((node, _)), _) => {
+                let name = node_name(node);
+                let text = format!("{object} does not work on node {name}");
+                let advice = Advice::new(format!("find the cause on {name}"), "sudo skep doctor");
+                let finding = Finding::error("node", text, advice);
+                Condition::failing(object, finding, self.now).reported(Reporting::ByCause)
+            }
+            (None, Some(node)) => {
+                Condition::unknown_because(object, format!("node {} does not confirm it", node_name(node)))
+            }
+            (None, None) => Condition::working(object, self.now),
+        }
     }
 }
 
 pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
-    let enforced = enforcement(state, now);
+    let enforcement = Enforcement::new(state, now);
     let mut all = Vec::new();
     for service in state
         .services
@@ -45,43 +78,46 @@ pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Conditi
         .filter(|service| !service.ports.is_empty())
     {
         // A port without a task is in the condition of its service.
-        let condition = if serving(state, &service.id).next().is_some() {
-            enforced.clone()
-        } else {
+        let without_task = serving(state, &service.id).next().is_none().then(|| {
             let service_tasks = ServiceTasks::from_state(state, service);
             let condition = match &service.cron {
                 Some(status) => cron::condition(state, &service_tasks, status, now),
                 None => services::condition(state, &service_tasks, now),
             };
             condition.reported(Reporting::ByCause)
-        };
+        });
         all.extend(service.ports.iter().map(|port| {
             let protocol = port.protocol().as_str();
-            for_object(
-                &condition,
-                format!("{}:{}/{protocol}", service.spec.name, port.published_port),
-            )
+            let object = format!("{}:{}/{protocol}", service.spec.name, port.published_port);
+            match &without_task {
+                Some(condition) => Condition {
+                    object,
+                    ..condition.clone()
+                },
+                None => enforcement.condition(&object, |unenforced| unenforced.has_port(port)),
+            }
         }));
     }
     all
 }
 
 pub fn encryption(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let enforced = enforcement(state, evidence.time());
+    let enforcement = Enforcement::new(state, evidence.time());
     let networks = state
         .networks
         .values()
         .filter(|network| is_encrypted(state, network));
     networks
-        .map(|network| for_object(&enforced, network.spec.name.clone()))
+        .map(|network| enforcement.condition(&network.spec.name, |unenforced| unenforced.encryption))
         .collect()
 }
 
 pub fn policies(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let enforced = enforcement(state, evidence.time());
+    let enforcement = Enforcement::new(state, evidence.time());
     let entries = policy::list(state).into_iter();
     entries
-        .map(|entry| for_object(&enforced, format!("{} {}", entry.name, entry.label)))
+        .map(|entry| format!("{} {}", entry.name, entry.label))
+        .map(|object| enforcement.condition(&object, |unenforced| unenforced.policy))
         .collect()
 }
 

@@ -71,6 +71,17 @@ impl Swarm {
         self.world.state.services.insert("web".into(), Arc::new(service));
     }
 
+    /// Lets `n1` report a problem, and returns what that problem affects.
+    fn fail_to_enforce(&mut self) -> &mut Unenforced {
+        let node = self.node("n1");
+        node.message = "cannot update the rules".to_string();
+        node.description
+            .as_mut()
+            .unwrap()
+            .unenforced
+            .get_or_insert_default()
+    }
+
     fn hold_floating_ips(&mut self, lacks_majority: bool) {
         let holder = Holder {
             node: 1,
@@ -141,7 +152,6 @@ fn service_cases() -> Vec<Case> {
 }
 
 fn network_cases() -> Vec<Case> {
-    let node_problem: Step = |s| s.node("n1").message = "cannot update the rules".to_string();
     vec![
         case(
             "floating-ip",
@@ -152,12 +162,18 @@ fn network_cases() -> Vec<Case> {
                 s.run("advance 60");
             },
         ),
-        unconfirmed(
+        case(
             "encryption",
             |s| s.run("network add app --opt encrypted=true"),
-            node_problem,
+            |_| (),
+            |s| s.fail_to_enforce().encryption = true,
         ),
-        unconfirmed("policy", |s| s.label(INGRESS_LABEL, "db"), node_problem),
+        case(
+            "policy",
+            |s| s.label(INGRESS_LABEL, "db"),
+            |_| (),
+            |s| s.fail_to_enforce().policy = true,
+        ),
         case(
             "route",
             |_| (),
@@ -343,6 +359,27 @@ fn an_alert_channel_that_was_never_used_is_quiet_but_not_working() {
     swarm.evidence.alert_channel = Some(AlertChannel::default());
     assert_eq!(swarm.states("alert-channel"), ["starting"]);
     assert_eq!(swarm.texts(), [""; 0]);
+}
+
+#[test]
+fn a_problem_of_a_node_marks_only_what_it_affects() {
+    let mut swarm = Swarm::new();
+    swarm.run("node up n1;network add app --opt encrypted=true");
+    swarm.run(
+        "service create a --replicas 1 --publish 8080:80;service create b --replicas 1 --publish 8081:80",
+    );
+    swarm.run("settle");
+    let marked = |swarm: &Swarm| {
+        let all = swarm.conditions().into_iter();
+        let unhealthy = all.filter(|condition| !condition.is_healthy());
+        Vec::from_iter(unhealthy.map(|condition| condition.object))
+    };
+    swarm.node("n1").message = "the disk is full".to_string();
+    assert_eq!(marked(&swarm), ["n1"]);
+    swarm.fail_to_enforce().udp_ports = vec![8080];
+    swarm.fail_to_enforce().tcp_ports = vec![8081];
+    assert_eq!(marked(&swarm), ["b:8081/tcp", "n1"]);
+    assert_eq!(swarm.texts(), ["node n1 reports: cannot update the rules"]);
 }
 
 #[test]

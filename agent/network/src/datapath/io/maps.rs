@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_ebpf_loader::{Datapath, DatapathConfig, DatapathError, FlowRoutes, Tables, max_flows};
+use skep_ebpf_loader::{Datapath, DatapathConfig, DatapathError, FlowRoutes, Protocol, Tables, max_flows};
 use skep_failover::DEFAULT_PORT as PROBE_PORT;
 use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
 use tokio::sync::watch;
@@ -12,8 +12,8 @@ use tokio::task::block_in_place;
 
 use crate::core::constants::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
 use crate::core::endpoint::Endpoints;
-use crate::core::ports::group_by_cause;
-use crate::core::problems::Problems;
+use crate::core::ports::{Port, group_by_cause};
+use crate::core::problems::{Affected, Problem, Problems};
 use crate::datapath::io::older_connections::OlderConnections;
 use crate::datapath::io::queries::Query;
 use crate::links::io::netlink::Links;
@@ -108,11 +108,7 @@ impl DataPlane {
         let has_liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != *alive;
         self.routes
             .send_if_modified(|_| report.rows_changed || has_liveness_changed);
-        problems.extend(
-            group_by_cause(report.refused).map(|(port, reason)| {
-                format!("published port {port} is not up to date on this node: {reason}")
-            }),
-        );
+        problems.extend(refused_ports(&report.refused));
         problems.extend(report.sockets.iter().map(ToString::to_string));
         handle_attach_failures(report.failed, tables, links, problems).await
     }
@@ -138,6 +134,19 @@ impl DataPlane {
     }
 }
 
+/// Reports the ports that the loader has refused, each with a reason. The loader does not name the protocol.
+fn refused_ports(refused: &[(u16, String)]) -> Vec<Problem> {
+    let problems = group_by_cause(refused.iter().cloned()).map(|(ports, reason)| {
+        let text = format!("published port {ports} is not up to date on this node: {reason}");
+        let with_reason = refused.iter().filter(|(_, other)| *other == reason);
+        let affected = with_reason.flat_map(|&(number, _)| {
+            [Protocol::Tcp, Protocol::Udp].map(|protocol| Affected::Port(Port { protocol, number }))
+        });
+        Problem::from(text).affecting(affected)
+    });
+    problems.collect()
+}
+
 /// Handles the interfaces to which a program could not be attached. Returns an error for a container's
 /// interface, because the container must not start. Only adds to `problems` for an uplink. Ignores an
 /// interface that no longer exists.
@@ -161,9 +170,8 @@ async fn handle_attach_failures(
         if locals.any(|local| local.ifindex == ifindex) {
             result = result.and(Err(NetworkError::NotAttached { name, reason }));
         } else {
-            problems.push(format!(
-                "published ports do not work on interface {name}: {reason}"
-            ));
+            let text = format!("published ports do not work on interface {name}: {reason}");
+            problems.push(Problem::from(text).affecting([Affected::AllPorts]));
         }
     }
     result

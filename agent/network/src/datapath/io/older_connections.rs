@@ -7,7 +7,7 @@ use skep_ebpf_loader::{Datapath, accepted_connections};
 use skep_host::error_format::chain;
 
 use crate::core::endpoint::{ConnectedEndpoint, Endpoints};
-use crate::core::problems::Problems;
+use crate::core::problems::{Affected, Problem, Problems};
 use crate::io::namespace;
 
 #[derive(Default)]
@@ -32,10 +32,13 @@ impl OlderConnections {
                 }
                 // The container has ended.
                 Err(_) if !namespace::is_mounted(&local.namespace) => {}
-                Err(reason) => problems.push(format!(
-                    "cannot apply network policy to the open connections of {}: {reason}",
-                    local.address
-                )),
+                Err(reason) => {
+                    let text = format!(
+                        "cannot apply network policy to the open connections of {}: {reason}",
+                        local.address
+                    );
+                    problems.push(Problem::from(text).affecting([Affected::Policy]));
+                }
             }
         }
     }

@@ -21,7 +21,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::core::constants::DNS_PORT;
 use crate::core::ports::{Port, group_by_cause, protocol_name};
-use crate::core::problems::{Problem, Problems, port_advice};
+use crate::core::problems::{Affected, Problem, Problems, port_advice};
 
 /// The ports that this process holds. Dropping the value releases them all.
 #[derive(Debug)]
@@ -58,11 +58,18 @@ impl PortGuards {
         problems: &mut Problems,
     ) -> BTreeSet<Port> {
         let failed = self.reserve(ports, local_addresses);
-        let causes = failed.iter();
-        let causes = causes.map(|(port, error)| (port.number, (protocol_name(port.protocol), chain(error))));
-        for (ports, (protocol, error)) in group_by_cause(causes) {
+        let cause_of = |port: &Port, error: &io::Error| (protocol_name(port.protocol), chain(error));
+        let causes = failed
+            .iter()
+            .map(|(port, error)| (port.number, cause_of(port, error)));
+        for (ports, cause) in group_by_cause(causes) {
+            let (protocol, error) = &cause;
             let text = format!("published port {ports}/{protocol} does not work on this node: {error}");
-            problems.push(Problem::new(text, port_advice()));
+            let with_cause = failed
+                .iter()
+                .filter(|&(port, error)| cause_of(port, error) == cause);
+            let affected = with_cause.map(|(port, _)| Affected::Port(*port));
+            problems.push(Problem::new(text, port_advice()).affecting(affected));
         }
         failed.into_keys().collect()
     }

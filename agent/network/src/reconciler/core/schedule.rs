@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 
-use crate::core::problems::Problem;
+use crate::core::problems::{Affected, Problem};
 use crate::reconciler::core::order::{Input, STEPS, Step, StepSpec};
 use crate::reconciler::core::step_run::{Inputs, StepError, StepResult, StepRun};
 
@@ -50,6 +50,15 @@ impl StepState {
             }
             Ok(()) | Err(StepError::Waiting) => None,
         }
+    }
+}
+
+/// What may not work as declared while the step fails.
+fn affected_by(step: Step) -> Vec<Affected> {
+    match step {
+        Step::Programs | Step::Maps => vec![Affected::AllPorts, Affected::Policy],
+        Step::MeshRoutes | Step::Bans | Step::BanTable | Step::Firewall => vec![Affected::AllPorts],
+        _ => Vec::new(),
     }
 }
 
@@ -131,7 +140,9 @@ impl Schedule {
     /// The failures and the problems of all steps.
     pub fn problems(&self) -> impl Iterator<Item = Problem> {
         self.0.iter().flat_map(|state| {
-            let failure = state.failure().map(Problem::from);
+            let failure = state
+                .failure()
+                .map(|text| Problem::from(text).affecting(affected_by(state.spec.step)));
             state.problems.iter().cloned().chain(failure)
         })
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::task::block_in_place;
 
 use crate::access::io::deny_list::{BanMaps, BanTable};
-use crate::core::problems::Problems;
+use crate::core::problems::{Affected, Problem, Problems};
 use crate::datapath::io::maps::DataPlane;
 use crate::dns::io::resolvers::Resolvers;
 use crate::dns::io::zone_server::ZoneServer;
@@ -203,7 +203,8 @@ impl Steps for NetworkReconciler {
                 .filter_map(|problem| problem.borrow().clone()),
         );
         problems.extend(sources.floating_ip_problems.borrow().clone());
-        problems.extend(sources.tunnel.borrow().problem.clone());
+        let tunnel = sources.tunnel.borrow().problem.clone();
+        problems.extend(tunnel.map(|text| Problem::from(text).affecting([Affected::Encryption])));
         problems.extend(sources.firewall.borrow().problems.clone());
         problems.extend(self.features.resolvers.problems());
         problems
