@@ -74,6 +74,7 @@ function App() {
       <button class="seek" onClick=${() => setSearching(true)} aria-keyshortcuts="/">Search <kbd>/</kbd></button>
     </header>
     ${live.status === "lost" && html`<p class="offline" role="status">The connection is lost. What you see may be old. Trying again …</p>`}
+    ${live.status === "live" && live.state?.swarm.health === "down" && html`<p class="offline" role="status">This manager has no leader. What you see may be old.</p>`}
     <main ref=${main} tabindex="-1">
       ${live.state ? html`<${View} key=${path} name=${name} query=${new URLSearchParams(url.split("?")[1])} />` : html`<${Waiting} />`}
     </main>

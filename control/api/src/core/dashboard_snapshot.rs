@@ -24,6 +24,8 @@ use super::dto::node::message;
 #[cfg(test)]
 mod tests;
 
+const NO_LEADER: &str = "Its state is unknown, because this manager has no leader.";
+
 /// The swarm as the dashboard shows it at one moment.
 #[derive(Debug, Default)]
 pub struct Snapshot {
@@ -135,14 +137,19 @@ fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) 
 fn node(subnets: &Subnets, node: &Node, leader: Option<&NodeId>) -> dashboard_events::Node {
     let none = NodeDescription::default();
     let description = node.description.as_ref().unwrap_or(&none);
+    // Only a leader records the states of nodes, so without one they may be out of date.
+    let (state, message) = match leader {
+        Some(_) => (node.state(), message(node, subnets.overlaps(node))),
+        None => (NodeState::Unknown, NO_LEADER.to_string()),
+    };
     dashboard_events::Node {
         name: node_name(node).to_string(),
         address: node.address.clone(),
         role: node.spec.role().as_str(),
         is_leader: leader == Some(&node.id),
-        state: node.state().as_str(),
+        state: state.as_str(),
         availability: node.spec.availability().as_str(),
-        message: message(node, subnets.overlaps(node)),
+        message,
         engine: description.engine_version.clone(),
         cpus: description.nano_cpus / 1_000_000_000,
         memory: description.memory,

@@ -113,3 +113,15 @@ fn extracts_hosts_from_rules() {
         ["a.example.com", "b.example.com", "c.example.com"]
     );
 }
+
+#[test]
+fn node_states_are_unknown_without_a_leader() {
+    let ready = Node {
+        state: NodeState::Ready.into(),
+        ..Node::default()
+    };
+    let state = ClusterState::default();
+    let subnets = Subnets::from_state(&state);
+    assert_eq!(super::node(&subnets, &ready, Some(&ready.id)).state, "ready");
+    assert_eq!(super::node(&subnets, &ready, None).state, "unknown");
+}
