@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
+use skep_tests::health::{Repair, check_fault};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, until};
 
@@ -113,10 +114,13 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     ensure!(error.contains(LOCKED), "{error}");
     let error = node.docker(&["swarm", "leave"])?.refused()?;
     ensure!(error.contains("Swarm is encrypted and locked."), "{error}");
-    swarm::wait_for_finding(node, "locked", DEFAULT_TIMEOUT)?;
-
-    let error = unlock(node, &key)?;
-    ensure!(error.trim().is_empty(), "{error}");
+    // The advised command asks for the key.
+    let repair = || -> Result<()> {
+        let error = unlock(node, &key)?;
+        ensure!(error.trim().is_empty(), "{error}");
+        Ok(())
+    };
+    check_fault(node, "the manager of this node is locked", Repair::By(&repair))?;
     swarm::wait_for_nodes(node, 2, DEFAULT_TIMEOUT)?;
     let error = node.docker(&["swarm", "unlock"])?.refused()?;
     ensure!(error.contains("swarm is not locked"), "{error}");

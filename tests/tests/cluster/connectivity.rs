@@ -2,9 +2,11 @@
 //! subnet. The affected hosts must report each fault until it is repaired. New tasks must avoid a node that
 //! most other nodes cannot reach.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
+use skep_tests::health::{Repair, check_fault};
 use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, Node, swarm, until};
 
@@ -41,6 +43,16 @@ impl Drop for Cleanup<'_> {
             println!("    {}: {}: {error:#}", self.0.name(), self.1);
         }
     }
+}
+
+/// Checks that the first node reports the fault, and is healthy after the cleanup.
+fn check_until_cleanup(cluster: &Cluster, text: &str, cleanup: Cleanup<'_>) -> Result<()> {
+    let cleanup = Cell::new(Some(cleanup));
+    let repair = || -> Result<()> {
+        drop(cleanup.take());
+        Ok(())
+    };
+    check_fault(cluster.node(1), text, Repair::By(&repair))
 }
 
 fn message(cluster: &Cluster, node: &Node) -> Result<String> {
@@ -112,7 +124,7 @@ fn host_behind_closed_port_is_reported_and_gets_no_tasks(cluster: &Cluster) -> R
     drop(rules);
     let large = "full-size packets from node1 (192.168.50.1) and node2 (192.168.50.2) do not arrive on node3";
     wait_for_message(cluster, closed, &[large])?;
-    drop(narrow);
+    check_until_cleanup(cluster, large, narrow)?;
     for node in &cluster.nodes {
         wait_for_message(cluster, node, &[])?;
     }

@@ -269,7 +269,8 @@ fn network_setup_failure(node: &Node) -> Result<()> {
             .all(|name| names.contains(&name.to_string())),
         "{names:?}"
     );
-    sh(node, "mount -t bpf bpf /sys/fs/bpf")?;
+    let mount = || sh(node, "mount -t bpf bpf /sys/fs/bpf").map(drop);
+    check_fault(node, reason, Repair::By(&mount))?;
     swarm::wait_for_replicas(node, "web", "1/1", DEFAULT_TIMEOUT)?;
     until("a healthy node", DEFAULT_TIMEOUT, || {
         expect(node, &[], &[])?;
@@ -318,7 +319,8 @@ fn ip_forward_disabled(node: &Node) -> Result<()> {
         ensure!(status.contains("sysctl -w net.ipv4.ip_forward=1"), "{status}");
         Ok(Some(()))
     });
-    sh(node, &format!("umount {setting}"))?;
+    let unmount = || sh(node, &format!("umount {setting}")).map(drop);
+    check_fault(node, "net.ipv4.ip_forward is 0", Repair::By(&unmount))?;
     reported.map(drop)
 }
 
