@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use skep_tests::health::{Repair, check_fault};
 use skep_tests::suite::{Test, slow};
-use skep_tests::{Cluster, Node, swarm, until};
+use skep_tests::{Cluster, Node, client, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 
@@ -17,6 +17,7 @@ fn printed_advice_ends_each_fault(_: &()) -> Result<()> {
     let cluster = Cluster::builder("advice").nodes(3).build()?;
     swarm::form(&cluster)?;
     failing_cron_job(cluster.node(1))?;
+    crash_loop(cluster.node(1))?;
     paused_update(&cluster)?;
     floating_ip_without_holder(cluster.node(1))?;
     lost_manager(&cluster)
@@ -43,6 +44,35 @@ fn failing_cron_job(node: &Node) -> Result<()> {
     })?;
     let remove = || node.docker_ok(&["service", "rm", "dump"]).map(drop);
     check_fault(node, "service dump", Repair::AdviceThen(&remove))
+}
+
+fn crash_loop(node: &Node) -> Result<()> {
+    let now = || client::unix_ms() / 1000;
+    let since = (now() - 1).to_string();
+    let create = [
+        "service",
+        "create",
+        "--detach",
+        "--name=crash",
+        "--restart-delay=1s",
+    ];
+    node.docker_ok(&[&create[..], &["skep-test", "false"]].concat())?;
+    until("the event crash-loop", DEFAULT_TIMEOUT, || {
+        let end = now().to_string();
+        let events = node.docker_ok(&[
+            "events",
+            "--filter=event=crash-loop",
+            "--since",
+            &since,
+            "--until",
+            &end,
+        ])?;
+        let is_reported = |line: &str| line.contains("name=crash") && line.contains("non-zero exit (1)");
+        ensure!(events.lines().any(is_reported), "{events}");
+        Ok(Some(()))
+    })?;
+    let remove = || node.docker_ok(&["service", "rm", "crash"]).map(drop);
+    check_fault(node, "service crash", Repair::AdviceThen(&remove))
 }
 
 fn paused_update(cluster: &Cluster) -> Result<()> {
