@@ -28,6 +28,10 @@ pub const WATCHER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 252);
 /// An address that represents the internet. The client has it, and nodes reach it by their default route.
 pub const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
+/// The interface index of a member's port is this plus the last byte of the member's address.
+/// `ebpf/programs/src/bin/bench_switch.rs` relies on that, and on the members' MAC addresses.
+const PORT_INDEX_BASE: u32 = 1000;
+
 const ETHTOOL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Address of node `number`, from 1 on.
@@ -87,10 +91,11 @@ pub fn plug_in(switch: &Namespaces, member: &Namespaces, address: Ipv4Addr) -> R
     let pid = member.init().pid;
     // A machine keeps its MAC address across a power cycle.
     let mac = format!("52:54:00:00:32:{:02x}", address.octets()[3]);
+    let index = PORT_INDEX_BASE + u32::from(address.octets()[3]);
     configure(
         switch,
         &[
-            format!("link add {port} type veth peer name eth0 address {mac} netns {pid}"),
+            format!("link add {port} index {index} type veth peer name eth0 address {mac} netns {pid}"),
             format!("link set {port} master br0 up"),
         ],
     )?;

@@ -421,11 +421,6 @@ impl Node {
         network::set_bridged(&self.switch, &self.name, true)
     }
 
-    /// See [`network::force_segmentation`].
-    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
-        network::force_segmentation(&self.switch, &*self.space()?, cut)
-    }
-
     /// Isolated nodes reach all other nodes, but not each other.
     pub fn set_isolated(&self, isolated: bool) -> Result<()> {
         network::set_isolated(&self.switch, &self.name, isolated)

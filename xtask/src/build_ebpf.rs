@@ -1,4 +1,4 @@
-//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and a helper program for
+//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and helper programs for
 //! benchmarks. `bpf_toolchain.rs` finds the compiler.
 
 use std::path::{Path, PathBuf};
@@ -9,7 +9,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::bpf_toolchain::{Compiler, LLVM, TARGET, check_linker};
 
-const BINARIES: [&str; 2] = ["skep-repeat", "skep-datapath"];
+/// The program on the ports of a benchmark's switch.
+pub const SWITCH: &str = "skep-switch";
+const BINARIES: [&str; 3] = ["skep-repeat", "skep-datapath", SWITCH];
 /// A build of `skep-datapath` whose programs log every decision.
 const TRACE_OBJECT: &str = "skep-trace";
 /// The directory of the objects, relative to the checkout.
@@ -25,7 +27,7 @@ const FLAGS: [&str; 5] = [
 ];
 
 /// The path of a built object. It does not depend on CARGO_TARGET_DIR.
-fn object_path(binary: &str) -> PathBuf {
+pub fn object_path(binary: &str) -> PathBuf {
     output_dir().join(format!("{binary}.o"))
 }
 

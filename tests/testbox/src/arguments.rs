@@ -23,6 +23,8 @@ pub const USAGE: &str = "usage: skep-testbox <command>
   load ADDRESS:PORT --kind stream|requests|connects|datagrams|questions [--flows N] [--ms N] [--cpu N] [--name NAME]
                               as much as goes through to a target (of questions for NAME: to a name server); a JSON
                               line with what it took
+  pair ADDRESS:PORT --netns PATH --port N --kind requests|connects|datagrams|stream|download [--ms N] [--cpu N]
+                              like load, but the same thread also serves port N in the network namespace PATH
   target [--port N] [--listen ADDRESS] [--cpu N]
                               what load is aimed at (port 9000)
   awake --cpu N               keeps a processor busy without getting in anybody's way, until it is killed

@@ -1,14 +1,16 @@
 //! `skep-testbox load`: sends as much traffic as the target can handle, and prints throughput, CPU time and
 //! latency percentiles. `load/tcp.rs` sends TCP, `load/udp.rs` sends UDP, and `load/dns.rs` sends DNS
-//! queries. The server is in `load/target.rs`.
+//! queries. The server is in `load/target.rs`. `load/pair.rs` is client and server in one thread.
 
 pub mod cpu;
 mod dns;
+mod pair;
 mod run;
 pub mod target;
 mod tcp;
 mod udp;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use self::cpu::{cpu_time, pin};
@@ -20,11 +22,7 @@ use crate::resolve::parse_address;
 /// exchange took.
 pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
     pin(arguments)?;
-    let options = Options {
-        address: parse_address(arguments.first()?.to_string())?,
-        flows: arguments.number("--flows", 1),
-        length: Duration::from_millis(arguments.number("--ms", 1000)),
-    };
+    let options = read_options(arguments)?;
     let kind = arguments.value("--kind").unwrap_or("requests");
     // A name server is not one of our targets, so it does not report its CPU time.
     let ours = kind != "questions";
@@ -50,6 +48,29 @@ pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
     };
     print(outcome, cpu_time()? + after.saturating_sub(before));
     Ok(())
+}
+
+/// Prints the same line as [`load`], without percentiles.
+pub fn load_pair(arguments: &Arguments<'_>) -> Result<(), String> {
+    pin(arguments)?;
+    let options = read_options(arguments)?;
+    let kind = arguments.value("--kind").unwrap_or("requests");
+    let netns = arguments.value("--netns").ok_or("pair: --netns is missing")?;
+    let port: u16 = arguments.number("--port", options.address.port());
+    let server = pair::Server::bind_in(netns, SocketAddr::from(([0, 0, 0, 0], port)))
+        .map_err(|error| format!("listen on port {port} in {netns}: {error}"))?;
+    let (outcome, cpu) = pair::run(kind, &options, &server)
+        .map_err(|error| format!("{kind} to {}: {error}", options.address))?;
+    print(outcome, cpu);
+    Ok(())
+}
+
+fn read_options(arguments: &Arguments<'_>) -> Result<Options, String> {
+    Ok(Options {
+        address: parse_address(arguments.first()?.to_string())?,
+        flows: arguments.number("--flows", 1),
+        length: Duration::from_millis(arguments.number("--ms", 1000)),
+    })
 }
 
 fn print(mut outcome: Outcome, cpu: Duration) {

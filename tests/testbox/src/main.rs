@@ -43,6 +43,7 @@ fn main() -> ExitCode {
         "websocket" => websocket::websocket(&rest),
         "connect" => connect::connect(&rest),
         "load" => load::load(&rest),
+        "pair" => load::load_pair(&rest),
         "target" => load::target::serve(&rest),
         "awake" => load::cpu::awake(&rest),
         "answers" => availability::answers(&rest),

@@ -5,11 +5,13 @@
 mod baseline;
 mod comparison;
 mod flows_overhead;
+mod nic;
 mod overlay;
 mod packet_cost;
 mod report;
 mod runner;
 mod skep_only;
+mod testbed;
 mod wireguard;
 mod workload;
 
@@ -18,9 +20,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use self::comparison::{Comparison, Testbed};
+use self::comparison::Comparison;
 use self::report::{Results, Row};
 use self::runner::{NetworkPath, Testbox};
+use self::testbed::Testbed;
 use super::agent::Agent;
 use super::keep_awake::KeepAwake;
 use super::statistics::estimate_remaining;
@@ -43,7 +46,7 @@ pub struct Options {
     /// Measures everything within a few minutes, with less precision.
     #[arg(long, conflicts_with_all = ["rounds", "ms", "smoke"])]
     quick: bool,
-    /// Runs only the parts whose names contain this text.
+    /// Runs only the parts whose names contain this text. `--only overlay` takes about two minutes.
     #[arg(long = "only")]
     only: Vec<String>,
     #[command(flatten)]
@@ -169,8 +172,8 @@ fn run_round(
     testbed: &Testbed,
     results: &mut Results,
 ) -> Result<()> {
-    if comparison.segmented {
-        testbed.force_segmentation(true)?;
+    if let Some(nic) = comparison.nic {
+        testbed.set_nic(nic, true)?;
     }
     let mut run = |watched: bool| {
         for workload in comparison.workloads {
@@ -204,8 +207,8 @@ fn run_round(
             run(false)?;
         }
     }
-    if comparison.segmented {
-        testbed.force_segmentation(false)?;
+    if let Some(nic) = comparison.nic {
+        testbed.set_nic(nic, false)?;
     }
     Ok(())
 }

@@ -43,7 +43,7 @@ fn open_connection(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
 
 /// Linux's default. A machine may be configured differently, and with BBR, for example, a stream's speed
 /// depends more on timers than on the network path.
-const CONGESTION_CONTROL: &str = "cubic";
+pub const CONGESTION_CONTROL: &str = "cubic";
 
 /// Sends as many bytes as possible.
 pub fn stream(options: &Options) -> Result<Outcome, String> {

@@ -20,7 +20,8 @@ type Goals = [Option<Bound>; PROXIES.len() - 1];
 
 const EFFICIENCY_GOALS: Goals = [
     Some(Bound::AtLeast(0.9)),
-    Some(Bound::AtLeast(0.9)),
+    // Even a minimal proxy on pingora needs twice the CPU time of HAProxy.
+    None,
     Some(Bound::AtLeast(1.0)),
     Some(Bound::AtLeast(1.0)),
     Some(Bound::AtLeast(1.0)),
@@ -112,7 +113,7 @@ pub fn build(rows: &[Row]) -> Report {
     let mut paragraphs = vec![
         table(&peers.map(|peer| format!("|{gateway} / {peer}")).concat(), ratios),
         format!(
-            "Goals: {} (pingora, HAProxy) and {} (the others) for requests per CPU second, p99 {}.",
+            "Goals: {} (pingora) and {} (nginx, Caddy, Traefik) for requests per CPU second, p99 {}.",
             EFFICIENCY_GOALS[0].map_or_else(String::new, describe),
             EFFICIENCY_GOALS[2].map_or_else(String::new, describe),
             describe(Bound::AtMost(1.0)),
@@ -201,13 +202,13 @@ mod tests {
     fn ratios_compare_values_of_same_round() {
         let rows: Vec<Row> = [
             ("gateway", 100.0),
-            ("HAProxy", 200.0),
+            ("pingora", 200.0),
             ("gateway", 30.0),
-            ("HAProxy", 30.0),
+            ("pingora", 30.0),
         ]
         .map(|(side, value)| Row::new(KEEP_ALIVE, side, value))
         .into();
-        let ratio = ratio(&rows, [KEEP_ALIVE, "gateway"], [KEEP_ALIVE, "HAProxy"]).unwrap();
+        let ratio = ratio(&rows, [KEEP_ALIVE, "gateway"], [KEEP_ALIVE, "pingora"]).unwrap();
         assert_eq!((ratio.low, ratio.value, ratio.high), (0.5, 0.75, 1.0));
         let table = build(&rows).paragraphs.concat();
         assert!(

@@ -5,6 +5,7 @@ use anyhow::Result;
 use skep_tests::namespaces::Namespaces;
 use skep_tests::network::{self, configure, node_address};
 
+use super::nic::Nic;
 use super::runner::{ANY, NetworkPath, PORT, Testbox, serve};
 
 const DIRECT_PREFIX: &str = "10.92.0";
@@ -55,9 +56,9 @@ impl Baseline {
         })
     }
 
-    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
+    pub fn set_nic(&self, nic: Nic, is_on: bool) -> Result<()> {
         let mut nodes = self.nodes.iter();
-        nodes.try_for_each(|node| network::force_segmentation(&self.switch, node, cut))
+        nodes.try_for_each(|node| nic.set(&self.switch, node, is_on))
     }
 
     fn path(&self, from: &Namespaces, to: String) -> NetworkPath {
@@ -65,6 +66,7 @@ impl Baseline {
             netns: from.netns(),
             testbox: self.testbox.clone(),
             destination: format!("{to}:{PORT}"),
+            server_netns: None,
         }
     }
 
@@ -79,7 +81,10 @@ impl Baseline {
 
     /// The path from node to node, without containers.
     pub fn direct_cross_node(&self) -> NetworkPath {
-        self.path(&self.nodes[0], node_address(2).to_string())
+        NetworkPath {
+            server_netns: Some(self.nodes[1].netns()),
+            ..self.path(&self.nodes[0], node_address(2).to_string())
+        }
     }
 
     pub fn bridge_cross_node(&self) -> NetworkPath {

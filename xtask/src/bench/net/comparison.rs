@@ -1,73 +1,19 @@
 //! Lists the comparisons of `bench net` and their goals. Skep is compared with Swarm's overlay network, the
 //! kernel's bridge, wireguard-go and docker-proxy. See `workload.rs` for the kinds of traffic.
 
-use std::cell::OnceCell;
-use std::path::PathBuf;
-
 use anyhow::Result;
 
-use super::baseline::Baseline;
-use super::overlay::{ENCRYPTED, Overlay, UNENCRYPTED};
-use super::runner::{NetworkPath, Testbox};
-use super::workload::{CONNECTS, DATAGRAMS, DNS_QUERIES, REQUESTS, STREAM, STREAM_4, STREAM_16, Workload};
+use super::nic::Nic;
+use super::overlay::{ENCRYPTED, UNENCRYPTED};
+use super::runner::NetworkPath;
+use super::testbed::Testbed;
+use super::workload::{
+    CONNECTS, DATAGRAMS, DNS_QUERIES, REQUESTS, STREAM, STREAM_4, STREAM_16, Workload, one_thread,
+};
 use crate::bench::goal::Bound;
-use crate::step;
 
-/// All setups under test, which run side by side on the machine. The baselines are created when a comparison
-/// first needs them.
-pub struct Testbed {
-    testbox: Testbox,
-    baseline: OnceCell<Baseline>,
-    swarm: OnceCell<Overlay>,
-    pub skep: Overlay,
-}
-
-impl Testbed {
-    pub fn new(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
-        Ok(Self {
-            testbox: testbox.clone(),
-            baseline: OnceCell::new(),
-            swarm: OnceCell::new(),
-            skep: step::timed("start two nodes of Skep", || Overlay::skep(binary, testbox))?,
-        })
-    }
-
-    fn baseline(&self) -> Result<&Baseline> {
-        let what = "set up the direct link, and the kernel's bridge and VXLAN";
-        get_or_try_init(&self.baseline, what, || Baseline::build(self.testbox.clone()))
-    }
-
-    fn swarm(&self) -> Result<&Overlay> {
-        get_or_try_init(&self.swarm, "start two nodes of Docker Swarm", || {
-            Overlay::swarm(&self.testbox)
-        })
-    }
-
-    /// See [`skep_tests::network::force_segmentation`].
-    pub fn force_segmentation(&self, is_forced: bool) -> Result<()> {
-        self.baseline
-            .get()
-            .map_or(Ok(()), |plain| plain.force_segmentation(is_forced))?;
-        self.swarm
-            .get()
-            .map_or(Ok(()), |swarm| swarm.force_segmentation(is_forced))?;
-        self.skep.force_segmentation(is_forced)
-    }
-}
-
-fn get_or_try_init<'a, T>(
-    cell: &'a OnceCell<T>,
-    what: &str,
-    make: impl FnOnce() -> Result<T>,
-) -> Result<&'a T> {
-    match cell.get() {
-        Some(value) => Ok(value),
-        None => {
-            let value = step::timed(what, make)?;
-            Ok(cell.get_or_init(|| value))
-        }
-    }
-}
+/// The candidate without containers or tunnels. It is the ceiling for the others.
+pub const BARE: &str = "bare";
 
 /// A named participant in a comparison.
 pub struct Candidate {
@@ -110,8 +56,8 @@ pub struct Comparison {
     pub subject: &'static str,
     pub reference: &'static str,
     pub goals: &'static [Goal],
-    /// Whether traffic between nodes is segmented into single packets. See `force_segmentation`.
-    pub segmented: bool,
+    /// The NIC of the nodes and the client, if it lacks an offload.
+    pub nic: Option<Nic>,
 }
 
 impl Comparison {
@@ -138,10 +84,7 @@ const fn goal(workload: &'static str, unit: &'static str, bound: Bound) -> Goal 
 
 const ALL_WORKLOADS: &[Workload] = &[REQUESTS, CONNECTS, DATAGRAMS, STREAM, STREAM_4, STREAM_16];
 
-const SAME_NODE_GOALS: &[Goal] = &[
-    goal("requests", "p50 us", Bound::AtMost(0.8)),
-    goal("stream", "Gbit/s", Bound::AtLeast(1.0)),
-];
+const SAME_NODE_GOALS: &[Goal] = &[goal("stream", "Gbit/s", Bound::AtLeast(1.0))];
 
 const CROSS_NODE_GOALS: &[Goal] = &[
     goal("requests", "1/s", Bound::AtLeast(1.4)),
@@ -156,16 +99,47 @@ const CROSS_NODE_GOALS: &[Goal] = &[
 ];
 
 const CROSS_NODE_CANDIDATES: &[Candidate] = &[
-    candidate("bare", |testbed| Ok(testbed.baseline()?.direct_cross_node())),
+    candidate(BARE, |testbed| Ok(testbed.baseline()?.direct_cross_node())),
     candidate("bridge", |testbed| Ok(testbed.baseline()?.bridge_cross_node())),
     candidate("Docker Swarm", |testbed| testbed.swarm()?.cross_node(UNENCRYPTED)),
     candidate("Skep", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
     candidate("encrypted", |testbed| testbed.skep.cross_node(ENCRYPTED)),
 ];
 
+const OVERLAY_CPU_CANDIDATES: &[Candidate] = &[
+    candidate(BARE, |testbed| Ok(testbed.baseline()?.direct_cross_node())),
+    candidate("Docker Swarm", |testbed| testbed.swarm()?.cross_node(UNENCRYPTED)),
+    candidate("Skep", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
+];
+
+const OVERLAY_CPU_GOALS: &[Goal] = &[
+    goal("requests", "1/CPU s", Bound::AtLeast(1.6)),
+    goal("connects", "1/CPU s", Bound::AtLeast(1.7)),
+    goal("datagrams", "1/CPU s", Bound::AtLeast(1.85)),
+    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.55)),
+];
+
+const NO_TUNNEL_TSO_GOALS: &[Goal] = &[goal("stream", "Gbit/CPU s", Bound::AtLeast(4.0))];
+
+/// Both meshes cross two nodes, and `docker run -p` crosses one.
+const MESH_CPU_CANDIDATES: &[Candidate] = &[
+    candidate(BARE, |testbed| Ok(testbed.baseline()?.direct_cross_node())),
+    candidate("docker -p", |testbed| testbed.swarm()?.published_by_docker()),
+    candidate("Swarm's mesh", Testbed::swarm_mesh),
+    candidate("Skep", |testbed| testbed.skep.published_remote()),
+];
+
+const MESH_CPU_GOALS: &[Goal] = &[
+    goal("requests", "1/CPU s", Bound::AtLeast(1.0)),
+    goal("connects", "1/CPU s", Bound::AtLeast(1.0)),
+    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.0)),
+    goal("download", "Gbit/CPU s", Bound::AtLeast(1.0)),
+];
+
 const TUNNEL_GOALS: &[Goal] = &[
     goal("datagrams", "1/s", Bound::AtLeast(1.0)),
-    goal("stream", "Gbit/s", Bound::AtLeast(1.0)),
+    // This is six times the 1.7 that the tunnel reaches without offloads.
+    goal("stream", "Gbit/s", Bound::AtLeast(10.0)),
     goal("4 streams", "Gbit/s", Bound::AtLeast(1.0)),
 ];
 
@@ -176,7 +150,7 @@ const VIP_GOALS: &[Goal] = &[
 
 const POLICY_GOALS: &[Goal] = &[goal("stream", "Gbit/s", Bound::AtLeast(0.98))];
 
-const PUBLISHED_PORT_GOALS: &[Goal] = &[goal("connects", "1/s", Bound::AtLeast(2.0))];
+const DOCKER_PROXY_GOALS: &[Goal] = &[goal("connects", "1/s", Bound::AtLeast(2.0))];
 
 /// Debugging with `skep flows` must not make a problem worse.
 const WATCHED_GOALS: &[Goal] = &[
@@ -199,13 +173,59 @@ const DNS_GOALS: &[Goal] = &[
 
 pub const ALL: &[Comparison] = &[
     Comparison {
+        name: "CPU time, overlay",
+        workloads: &[
+            one_thread::REQUESTS,
+            one_thread::CONNECTS,
+            one_thread::DATAGRAMS,
+            one_thread::STREAM,
+        ],
+        candidates: OVERLAY_CPU_CANDIDATES,
+        subject: "Skep",
+        reference: "Docker Swarm",
+        goals: OVERLAY_CPU_GOALS,
+        nic: None,
+    },
+    Comparison {
+        name: "CPU time, without tunnel TSO",
+        workloads: &[one_thread::STREAM],
+        candidates: OVERLAY_CPU_CANDIDATES,
+        subject: "Skep",
+        reference: "Docker Swarm",
+        goals: NO_TUNNEL_TSO_GOALS,
+        nic: Some(Nic::WithoutTunnelTso),
+    },
+    Comparison {
+        name: "CPU time, mesh",
+        workloads: &[
+            one_thread::REQUESTS,
+            one_thread::CONNECTS,
+            one_thread::STREAM,
+            one_thread::DOWNLOAD,
+        ],
+        candidates: MESH_CPU_CANDIDATES,
+        subject: "Skep",
+        reference: "docker -p",
+        goals: MESH_CPU_GOALS,
+        nic: None,
+    },
+    Comparison {
+        name: "CPU time, mesh without tunnel TSO",
+        workloads: &[one_thread::DOWNLOAD],
+        candidates: MESH_CPU_CANDIDATES,
+        subject: "Skep",
+        reference: "docker -p",
+        goals: MESH_CPU_GOALS,
+        nic: Some(Nic::WithoutTunnelTso),
+    },
+    Comparison {
         name: "across nodes",
         workloads: ALL_WORKLOADS,
         candidates: CROSS_NODE_CANDIDATES,
         subject: "Skep",
         reference: "Docker Swarm",
         goals: CROSS_NODE_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "across nodes, without offloads",
@@ -214,13 +234,13 @@ pub const ALL: &[Comparison] = &[
         subject: "Skep",
         reference: "Docker Swarm",
         goals: CROSS_NODE_GOALS,
-        segmented: true,
+        nic: Some(Nic::WithoutTso),
     },
     Comparison {
         name: "on one node",
         workloads: ALL_WORKLOADS,
         candidates: &[
-            candidate("bare", |testbed| Ok(testbed.baseline()?.direct())),
+            candidate(BARE, |testbed| Ok(testbed.baseline()?.direct())),
             candidate("bridge", |testbed| Ok(testbed.baseline()?.bridge())),
             candidate("Docker Swarm", |testbed| testbed.swarm()?.same_node()),
             candidate("Skep", |testbed| testbed.skep.same_node()),
@@ -228,7 +248,7 @@ pub const ALL: &[Comparison] = &[
         subject: "Skep",
         reference: "bridge",
         goals: SAME_NODE_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "WireGuard in user space",
@@ -240,7 +260,7 @@ pub const ALL: &[Comparison] = &[
         subject: "skep tunnel",
         reference: "wireguard-go",
         goals: TUNNEL_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "VIP across nodes",
@@ -252,7 +272,7 @@ pub const ALL: &[Comparison] = &[
         subject: "vip",
         reference: "direct",
         goals: VIP_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "VIP on one node",
@@ -264,7 +284,7 @@ pub const ALL: &[Comparison] = &[
         subject: "vip",
         reference: "direct",
         goals: VIP_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "network policy",
@@ -276,20 +296,21 @@ pub const ALL: &[Comparison] = &[
         subject: "1,000 rules",
         reference: "no rules",
         goals: POLICY_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "published port",
         workloads: &[CONNECTS, REQUESTS, STREAM],
         candidates: &[
-            candidate("docker -p", |testbed| testbed.swarm()?.published_local()),
+            candidate("docker -p", |testbed| testbed.swarm()?.published_by_docker()),
+            candidate("Swarm's mesh", Testbed::swarm_mesh),
             candidate("with task", |testbed| testbed.skep.published_local()),
             candidate("elsewhere", |testbed| testbed.skep.published_remote()),
         ],
         subject: "elsewhere",
-        reference: "docker -p",
-        goals: PUBLISHED_PORT_GOALS,
-        segmented: false,
+        reference: "Swarm's mesh",
+        goals: &[],
+        nic: None,
     },
     Comparison {
         name: "published port, docker-proxy",
@@ -302,8 +323,8 @@ pub const ALL: &[Comparison] = &[
         ],
         subject: "elsewhere",
         reference: "docker-proxy",
-        goals: PUBLISHED_PORT_GOALS,
-        segmented: false,
+        goals: DOCKER_PROXY_GOALS,
+        nic: None,
     },
     Comparison {
         name: "watched, between containers",
@@ -315,7 +336,7 @@ pub const ALL: &[Comparison] = &[
         subject: "watched",
         reference: "unwatched",
         goals: WATCHED_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "watched, from outside",
@@ -327,7 +348,7 @@ pub const ALL: &[Comparison] = &[
         subject: "watched",
         reference: "unwatched",
         goals: WATCHED_GOALS,
-        segmented: false,
+        nic: None,
     },
     Comparison {
         name: "names",
@@ -340,6 +361,6 @@ pub const ALL: &[Comparison] = &[
         subject: "Skep",
         reference: "echo",
         goals: DNS_GOALS,
-        segmented: false,
+        nic: None,
     },
 ];

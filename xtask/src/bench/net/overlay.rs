@@ -8,13 +8,16 @@ use anyhow::{Context, Result};
 use skep_tests::flows::{FlowStream, is_watched};
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::runner::{ANY, NORMAL_PRIORITY, NetworkPath, PORT, Testbox, serve};
+use super::nic::Nic;
+use super::runner::{ANY, NORMAL_PRIORITY, NetworkPath, ONE_THREAD_OFFSET, PORT, Testbox, serve};
 use super::skep_only::{self, Measurement};
 use super::wireguard;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const PUBLISHED_PORT: &str = "8080";
-const FORWARDED_PORT: &str = "8081";
+const PUBLISHED_PORT: u16 = 8080;
+const FORWARDED_PORT: u16 = 8081;
+/// The container whose port `docker run` publishes.
+const PLAIN_CONTAINER: &str = "plain";
 const PREFIX_V6: &str = "2001:db8:50::";
 
 /// An overlay network and the text prefix of its addresses.
@@ -46,15 +49,13 @@ impl Overlay {
             Cluster::builder("peer").nodes(2).without_agent().build()?,
             testbox,
         )?;
-        overlay.network(UNENCRYPTED, &[])?;
+        overlay.network(UNENCRYPTED, &["--attachable"])?;
         let options = ["--endpoint-mode", "dnsrr", "--network", UNENCRYPTED.name];
         for (name, node) in [("client", 1), ("near", 1), ("far", 2)] {
             overlay.create_service(name, node, &options)?;
         }
-        let publish = format!("{PUBLISHED_PORT}:{PORT}");
         let second = overlay.cluster.node(2);
-        let run = ["run", "--detach", "--publish", &publish, "skep-test"];
-        let container = second.engine(&run)?.ok()?;
+        let container = run_published(second, PUBLISHED_PORT, &["--name", PLAIN_CONTAINER])?;
         overlay.serve(second, &container)?;
         Ok(overlay)
     }
@@ -76,7 +77,7 @@ impl Overlay {
             overlay.create_service(name, node, &networks)?;
         }
         for (name, port) in [("here", PUBLISHED_PORT), ("elsewhere", FORWARDED_PORT)] {
-            overlay.create_service(name, 2, &["--publish", &format!("{port}:{PORT}")])?;
+            overlay.create_service(name, 2, &publish_options(port).each_ref().map(String::as_str))?;
         }
         Ok(overlay)
     }
@@ -89,9 +90,12 @@ impl Overlay {
         })
     }
 
-    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
-        let mut nodes = self.cluster.nodes.iter();
-        nodes.try_for_each(|node| node.force_segmentation(cut))
+    pub fn set_nic(&self, nic: Nic, is_on: bool) -> Result<()> {
+        let switch = self.cluster.switch();
+        for node in &self.cluster.nodes {
+            nic.set(switch, &*node.space()?, is_on)?;
+        }
+        nic.set(switch, self.cluster.client.space(), is_on)
     }
 
     fn network(&self, network: Network, options: &[&str]) -> Result<()> {
@@ -150,21 +154,24 @@ impl Overlay {
 
     /// Returns the path from the client's task to `to`.
     fn path_to(&self, to: String) -> Result<NetworkPath> {
-        let (node, container) = self.task("client")?;
-        let pid = node
-            .engine(&["inspect", "--format", "{{.State.Pid}}", &container])?
-            .ok()?;
-        // The PID belongs to the node's PID namespace.
-        let node = node.space()?.init().pid;
         Ok(NetworkPath {
-            netns: format!("/proc/{node}/root/proc/{pid}/ns/net"),
+            netns: self.task_netns("client")?,
             testbox: self.testbox.clone(),
             destination: to,
+            server_netns: None,
         })
     }
 
+    fn task_netns(&self, service: &str) -> Result<String> {
+        let (node, container) = self.task(service)?;
+        container_netns(node, &container)
+    }
+
     pub fn cross_node(&self, network: Network) -> Result<NetworkPath> {
-        self.path_to(format!("{}:{PORT}", self.address("far", network)?))
+        Ok(NetworkPath {
+            server_netns: Some(self.task_netns("far")?),
+            ..self.path_to(format!("{}:{PORT}", self.address("far", network)?))?
+        })
     }
 
     /// Like [`Self::cross_node`], but the server has 1,000 ingress rules. The last one admits the client.
@@ -192,15 +199,40 @@ impl Overlay {
 
     /// The path from outside to a published port on the second node, which runs the task.
     pub fn published_local(&self) -> Result<NetworkPath> {
-        self.published(2, PUBLISHED_PORT)
+        Ok(self.published(2, PUBLISHED_PORT, self.task_netns("here")?))
     }
 
     /// The path from outside to a published port on the first node, which does not run the task.
     pub fn published_remote(&self) -> Result<NetworkPath> {
-        self.published(1, FORWARDED_PORT)
+        Ok(self.published(1, FORWARDED_PORT, self.task_netns("elsewhere")?))
     }
 
-    /// Like [`Self::published_local`], but over IPv6. Docker has no firewall rule for that, so it uses
+    /// The path from outside to the port that `docker run` has published on the second node.
+    pub fn published_by_docker(&self) -> Result<NetworkPath> {
+        let netns = container_netns(self.cluster.node(2), PLAIN_CONTAINER)?;
+        Ok(self.published(2, PUBLISHED_PORT, netns))
+    }
+
+    /// Builds the equivalent of Swarm's routing mesh without IPVS, and returns the path through it. Like
+    /// Swarm's ingress sandbox, a container on the first node forwards a published port over the overlay,
+    /// with DNAT and masquerading.
+    pub fn start_mesh(&self) -> Result<NetworkPath> {
+        let first = self.cluster.node(1);
+        let options = ["--network", UNENCRYPTED.name, "--sysctl", "net.ipv4.ip_forward=1"];
+        let container = run_published(first, FORWARDED_PORT, &options)?;
+        let task = self.address("far", UNENCRYPTED)?;
+        let last = PORT + ONE_THREAD_OFFSET;
+        let rules = format!(
+            "table ip mesh {{ \
+             chain inbound {{ type nat hook prerouting priority -100; tcp dport {PORT}-{last} dnat to {task}; }}; \
+             chain outbound {{ type nat hook postrouting priority 100; ip daddr {task} masquerade; }}; }}"
+        );
+        let netns = format!("--net=/proc/{}/ns/net", container_pid(first, &container)?);
+        first.exec(&["nsenter", &netns, "nft", &rules])?.ok()?;
+        Ok(self.published(1, FORWARDED_PORT, self.task_netns("far")?))
+    }
+
+    /// Like [`Self::published_by_docker`], but over IPv6. Docker has no firewall rule for that, so it uses
     /// docker-proxy.
     pub fn published_docker_proxy(&self) -> Result<NetworkPath> {
         let add = |number| format!("ip address replace {PREFIX_V6}{number}/64 dev eth0 nodad");
@@ -210,15 +242,17 @@ impl Overlay {
             netns: self.cluster.client.space().netns(),
             testbox: self.testbox.clone(),
             destination: format!("[{PREFIX_V6}2]:{PUBLISHED_PORT}"),
+            server_netns: None,
         })
     }
 
-    fn published(&self, node: usize, port: &str) -> Result<NetworkPath> {
-        Ok(NetworkPath {
+    fn published(&self, node: usize, port: u16, server_netns: String) -> NetworkPath {
+        NetworkPath {
             netns: self.cluster.client.space().netns(),
             testbox: self.testbox.clone(),
             destination: format!("{}:{port}", self.cluster.node(node).address()),
-        })
+            server_netns: Some(server_netns),
+        }
     }
 
     /// Returns the address of the client's DNS server.
@@ -302,6 +336,27 @@ impl Overlay {
         first.docker_ok(&["service", "rm", "nobody"])?;
         Ok(vec![refused, skep_only::map_memory(first)?])
     }
+}
+
+/// The options that publish the server's port as `port`, and the port of one-thread workloads.
+fn publish_options(port: u16) -> [String; 2] {
+    [0, ONE_THREAD_OFFSET].map(|offset| format!("--publish={}:{}", port + offset, PORT + offset))
+}
+
+/// Starts a plain container with a published port, and returns its id.
+fn run_published(node: &Node, port: u16, options: &[&str]) -> Result<String> {
+    let [first, second] = publish_options(port);
+    let run = ["run", "--detach", &first, &second];
+    node.engine(&[&run[..], options, &["skep-test"]].concat())?.ok()
+}
+
+/// The path of a container's network namespace, as seen from the host.
+fn container_netns(node: &Node, container: &str) -> Result<String> {
+    let pid = container_pid(node, container)?;
+    Ok(format!(
+        "/proc/{}/root/proc/{pid}/ns/net",
+        node.space()?.init().pid
+    ))
 }
 
 /// Returns the PID of the container's init process in the node's PID namespace.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::comparison::Comparison;
+use super::comparison::{BARE, Comparison};
 use super::workload::{Metric, Sample, Workload};
 use super::{flows_overhead, packet_cost, skep_only};
 use crate::bench::chart::{self, Bar};
@@ -112,7 +112,12 @@ impl MetricResults<'_> {
         };
         let name = self.name();
         let judged = goal_cells(self.bound(), ratio);
-        format!("{name}|{cells}{}|{judged}{other}", format_ratio(ratio))
+        let share = if has_ceiling(self.comparison) {
+            format_median(self.ratio(self.comparison.subject, BARE)) + "|"
+        } else {
+            String::new()
+        };
+        format!("{name}|{cells}{share}{}|{judged}{other}", format_ratio(ratio))
     }
 
     fn json(&self) -> Value {
@@ -135,6 +140,7 @@ impl MetricResults<'_> {
             "judged": self.comparison.subject,
             "against": self.reference(),
             "ratio": ratio.map(interval_json),
+            "share_of_bare": self.ratio(self.comparison.subject, BARE).map(interval_json),
             "goal": self.bound().map(describe),
             "met": verdict(self.bound(), ratio),
             "sides": sides.collect::<serde_json::Map<_, _>>(),
@@ -170,14 +176,23 @@ fn paragraphs(comparisons: &[&Comparison], results: &Results) -> Vec<String> {
     parts
 }
 
+fn has_ceiling(comparison: &Comparison) -> bool {
+    comparison.candidates.iter().any(|side| side.name == BARE)
+}
+
 fn comparison_table(comparison: &Comparison, rows: &[Row]) -> String {
     let sides: String = comparison
         .candidates
         .iter()
         .map(|side| format!("|{}", side.name))
         .collect();
+    let share = if has_ceiling(comparison) {
+        "|share of bare"
+    } else {
+        ""
+    };
     let head = format!(
-        "{}{sides}|{} / {}|goal|met",
+        "{}{sides}{share}|{} / {}|goal|met",
         comparison.name, comparison.subject, comparison.reference
     );
     table(

@@ -2,6 +2,7 @@
 //! scheduling priority of both.
 
 use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -15,6 +16,9 @@ use super::workload::{Sample, Workload};
 
 /// The port of every server.
 pub const PORT: u16 = 9000;
+
+/// One-thread workloads bring their own server. They add this to the server's port and to the dialed port.
+pub const ONE_THREAD_OFFSET: u16 = 100;
 
 /// The wildcard listen address.
 pub const ANY: &str = "0.0.0.0";
@@ -79,18 +83,24 @@ pub struct NetworkPath {
     pub netns: String,
     pub testbox: Testbox,
     pub destination: String,
+    /// The network namespace that `destination` leads to. One-thread workloads need it.
+    pub server_netns: Option<String>,
 }
 
 impl NetworkPath {
     /// Runs a skep-testbox command, with the destination as its first argument.
     pub fn run_testbox(&self, command: &str, arguments: &[&str]) -> Result<String> {
+        self.run_testbox_to(&self.destination, command, arguments)
+    }
+
+    fn run_testbox_to(&self, destination: &str, command: &str, arguments: &[&str]) -> Result<String> {
         let mut nsenter = Command::new(self.testbox.priority[0]);
         nsenter
             .args(&self.testbox.priority[1..])
             .arg("nsenter")
             .arg(format!("--net={}", self.netns))
             .arg(&self.testbox.path)
-            .args([command, &self.destination])
+            .args([command, destination])
             .args(arguments);
         command::run(&mut nsenter, TIMEOUT)?.ok()
     }
@@ -108,8 +118,26 @@ impl NetworkPath {
     pub fn run(&self, workload: &Workload, duration: Duration) -> Result<Sample> {
         let ms = duration.as_millis().to_string();
         let options = ["--cpu", "0", "--ms", &ms];
-        let text = self.run_testbox("load", &[&options[..], workload.arguments].concat())?;
+        let arguments = [&options[..], workload.arguments].concat();
+        let text = if workload.is_one_thread {
+            self.run_one_thread(&arguments)?
+        } else {
+            self.run_testbox("load", &arguments)?
+        };
         serde_json::from_str(&text).with_context(|| format!("invalid output of load: {text:?}"))
+    }
+
+    fn run_one_thread(&self, arguments: &[&str]) -> Result<String> {
+        let netns = self.server_netns.as_deref().context("the path names no server")?;
+        let mut destination: SocketAddr = self.destination.parse()?;
+        destination.set_port(destination.port() + ONE_THREAD_OFFSET);
+        let port = (PORT + ONE_THREAD_OFFSET).to_string();
+        let server = ["--netns", netns, "--port", &port];
+        self.run_testbox_to(
+            &destination.to_string(),
+            "pair",
+            &[&server[..], arguments].concat(),
+        )
     }
 }
 

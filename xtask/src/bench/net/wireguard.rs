@@ -84,6 +84,7 @@ fn path_to(cluster: &Cluster, testbox: &Testbox, address: &str) -> Result<Networ
         netns: format!("/proc/{first}/root{NAMESPACE}"),
         testbox: testbox.clone(),
         destination: format!("{address}:{PORT}"),
+        server_netns: None,
     })
 }
 
