@@ -104,6 +104,8 @@ macro_rules! with_maps {
                 UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
                 HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
                 FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Fixed(8_192), Pinned;
+                /// The round-robin counters of the VIPs that local containers have called recently.
+                VIP_COUNTERS: LruHashMap<EndpointKey, u32>, Fixed(4096), Unpinned;
                 /// The peers to which a local task has sent first from a published UDP port.
                 PORT_CLAIMS: LruHashMap<ClaimKey, ClaimValue>, Fixed(16_384), Inherited;
                 /// The recent outside clients of this node's published UDP ports, by their flow's hash.

@@ -259,6 +259,8 @@ pub struct ServiceEntry {
     /// The addresses of the service's running tasks in that network. If the list is empty, clients are
     /// refused at once.
     pub backends: Vec<IpAddr>,
+    /// Whether only the backends on this node get new connections, as long as there are any.
+    pub prefers_local: bool,
 }
 
 /// A port that is published on every node. A service may have thousands of ports. They share one task list

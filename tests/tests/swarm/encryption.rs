@@ -27,8 +27,7 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
 ];
 
-/// Requests in each phase: from every task to the VIP. The VIP picks tasks by a hash, and must not pick only
-/// one of two by chance.
+/// Requests in each phase: from every task to the VIP.
 const REQUESTS: usize = 40;
 
 /// Runs `work` while the switch is captured. Returns how many responses were readable.

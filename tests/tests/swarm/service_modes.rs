@@ -106,6 +106,11 @@ fn a_global_service_is_on_every_node(fixture: &Fixture) -> Result<()> {
         let responders = swarm::responding_hosts(node, &inside.id, &url, 60)?;
         ensure!(responders.len() == 3, "{url}: {responders:?}");
     }
+    let label = "--label-add=skep.network.prefer-local=true";
+    node.docker_ok(&["service", "update", "--detach", label, "all"])?;
+    node.wait_until_all_applied()?;
+    let responders = swarm::responding_hosts(node, &inside.id, "http://all/", 6)?;
+    ensure!(responders.len() == 1, "with {label}: {responders:?}");
     // A paused node keeps its task, and gets no other.
     availability(fixture, 3, "pause")?;
     let on_third = containers

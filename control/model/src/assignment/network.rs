@@ -104,6 +104,9 @@ pub struct ServiceAssignment {
     pub aliases: Vec<String>,
     #[prost(message, optional, tag = "6")]
     pub workload: Option<WorkloadAssignment>,
+    /// Whether the virtual IPs prefer tasks on the caller's node (`skep.network.prefer-local`).
+    #[prost(bool, tag = "7")]
+    pub prefers_local: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

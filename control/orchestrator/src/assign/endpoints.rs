@@ -6,6 +6,8 @@ use super::dns_names;
 use crate::network::{container_routers, policy};
 use crate::state::*;
 
+const PREFER_LOCAL_LABEL: &str = "skep.network.prefer-local";
+
 /// Returns one assignment for each overlay network of the service.
 pub fn service_assignments<'a>(
     state: &'a ClusterState,
@@ -27,6 +29,7 @@ pub fn service_assignments<'a>(
                     .chain(compose_names::service_alias(&service.spec))
                     .collect(),
                 workload: Some(policy::public_workload(&service.spec)),
+                prefers_local: crate::labels::flag(&service.spec.labels, PREFER_LOCAL_LABEL) == Some(true),
             }
         })
 }

@@ -61,6 +61,8 @@ pub const LABELS: &[Label] = &[
         "Services that reach all stacks on an isolated network. Set by `skep net isolate on --proxy`"),
     label("skep.network.sources", &[Service, PlainContainer], Networks, &[], "none",
         "Further source networks that a container may send from, such as the clients of a VPN"),
+    label("skep.network.prefer-local", &[Service], Bool, &[], "`false`",
+        "The virtual IP [prefers tasks on the caller's node](../concepts/packet-path.md#between-containers)"),
     label("skep.network.default-audit", &[Swarm], Bool, &[], "`false`",
         "The swarm's [default egress rules](../guides/egress.md#set-a-default-for-all-services) only report. Set by `skep net egress set --audit`"),
     label("skep.network.encrypt", &[Swarm], Keyword, &["always"], "only networks with `--opt encrypted`",

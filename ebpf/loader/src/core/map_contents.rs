@@ -248,12 +248,16 @@ fn add_services(contents: &mut Contents, tables: &Tables) {
         let vip = endpoint_key(service.vni, service.vip);
         // Sort the backends, so that the same backends always get the same slots in `BACKENDS`. Skip a
         // backend without an endpoint, because it is unreachable.
-        let backends: BTreeSet<(Address, u32)> = service
+        let mut backends: BTreeMap<Address, EndpointValue> = service
             .backends
             .iter()
             .map(|backend| endpoint_key(service.vni, *backend))
-            .filter_map(|backend| Some((backend.address, contents.endpoints.get(&backend)?.node)))
+            .filter_map(|backend| Some((backend.address, *contents.endpoints.get(&backend)?)))
             .collect();
+        // The remote backends stay `ENDPOINT_SERVING`, so their open flows do not move.
+        if service.prefers_local && backends.values().any(|backend| backend.ifindex != 0) {
+            backends.retain(|_, backend| backend.ifindex != 0);
+        }
         let value = EndpointValue {
             kind: ENDPOINT_VIP,
             flags: encrypted(contents, service.vni, service.vip),
@@ -261,7 +265,7 @@ fn add_services(contents: &mut Contents, tables: &Tables) {
             ..EndpointValue::default()
         };
         contents.endpoints.insert(vip, value);
-        for (slot, (address, node)) in (0_u32..).zip(backends) {
+        for (slot, (address, endpoint)) in (0_u32..).zip(backends) {
             let backend_key = BackendKey {
                 network: service.vni,
                 slot,
@@ -269,7 +273,7 @@ fn add_services(contents: &mut Contents, tables: &Tables) {
             };
             let backend = BackendValue {
                 address,
-                node,
+                node: endpoint.node,
                 spare: 0,
             };
             contents.backends.insert(backend_key, backend);

@@ -283,6 +283,7 @@ fn tables(lab: &Lab, services: u16) -> Tables {
         vni: APP,
         vip: IpAddr::V4(vip),
         backends: vec![IpAddr::V4(task)],
+        prefers_local: false,
     };
     let first = tables.nodes[0].clone();
     tables.nodes.push(NodeEntry {

@@ -40,6 +40,7 @@ fn lab(flows: u32) -> Lab {
         vni: APP,
         vip: app(VIP).into(),
         backends: vec![app(10).into()],
+        prefers_local: false,
     });
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let mut entry = published(PORT, [(ingress(10), 1)]);

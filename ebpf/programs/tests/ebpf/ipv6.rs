@@ -36,6 +36,7 @@ fn application() -> Lab {
             vni: APP,
             vip: app_v6(last).into(),
             backends,
+            prefers_local: false,
         });
     }
     lab.sync();

@@ -33,6 +33,7 @@ fn lab(hook: Hook) -> Lab {
         vni: VNI,
         vip: IpAddr::V4(address(2)),
         backends: vec![IpAddr::V4(address(3)), IpAddr::V4(address(4))],
+        prefers_local: false,
     });
     lab.tables.published.push(PublishedEntry {
         ingress_vni: VNI,

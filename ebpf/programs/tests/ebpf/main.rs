@@ -45,4 +45,5 @@ mod stack_depth;
 mod syn_flood;
 mod traffic_generator;
 mod udp_flood;
+mod vip_balancing;
 mod workloads;

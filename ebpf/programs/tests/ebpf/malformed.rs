@@ -13,6 +13,7 @@ use crate::lab::{CLIENT, MESH, RESOLVER, node_address, uplink_mac};
 use crate::packets::{Frame, ICMP, TCP, UDP};
 use crate::reference::Reference;
 use crate::single_packets::{CLOSED, FAR, HERE, NEIGHBOUR, OUTSIDE, TASK, VIP_FAR, VIP_HERE, VIP_NONE, lab};
+use crate::workloads::{APP, app};
 
 /// Verdicts of a classifier (linux/pkt_cls.h): continue, drop, redirect.
 const UNSPEC: i32 = -1;
@@ -175,6 +176,13 @@ fn random_packets_match_reference(seed: u64, each: u64) {
 /// Sends `each` packets through each program. Returns the count of each kind of verdict.
 fn decide(seed: u64, each: u64) -> HashMap<Kind, u64> {
     let mut lab = lab();
+    // All services prefer local ones. The first also gets a remote task, which must stay unused.
+    lab.container(1, &[(APP, app(13))]);
+    lab.tables.services[0].backends.push(app(13).into());
+    for service in &mut lab.tables.services {
+        service.prefers_local = true;
+    }
+    lab.sync();
     let mut reference = Reference::new(&lab);
     let veth = |container: usize, at: usize| {
         let endpoint = &lab.containers[container].endpoints[at];

@@ -23,11 +23,13 @@ fn application() -> Lab {
         vni: APP,
         vip: IpAddr::V4(app(2)),
         backends,
+        prefers_local: false,
     });
     lab.tables.services.push(ServiceEntry {
         vni: APP,
         vip: IpAddr::V4(app(3)),
         backends: vec![],
+        prefers_local: false,
     });
     lab.sync();
     lab
@@ -73,6 +75,7 @@ fn subnets_of_a_network_reach_each_other() {
         vni: APP,
         vip: IpAddr::V4(other(2)),
         backends: vec![IpAddr::V4(app(10)), IpAddr::V4(other(11))],
+        prefers_local: false,
     });
     lab.sync();
     for (at, container) in lab.containers.iter().enumerate() {
@@ -171,6 +174,7 @@ fn a_task_reaches_itself_by_its_own_vip() {
         vni: APP,
         vip: IpAddr::V4(app(2)),
         backends,
+        prefers_local: false,
     });
     lab.sync();
     serve(&lab.containers[task].space, 80, "me");

@@ -33,6 +33,7 @@ fn lab() -> Lab {
         vni: APP,
         vip: IpAddr::V4(app(2)),
         backends: vec![IpAddr::V4(app(11))],
+        prefers_local: false,
     });
     lab.tables.published.push(PublishedEntry {
         protocol: Protocol::Udp,

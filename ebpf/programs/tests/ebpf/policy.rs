@@ -56,6 +56,7 @@ fn lab(mut lab: Lab, db_node: usize) -> Lab {
         vni: APP,
         vip: DB_VIP.into(),
         backends: vec![address(DB).into()],
+        prefers_local: false,
     }];
     lab
 }

@@ -24,6 +24,7 @@ fn lab(task_node: usize) -> Lab {
         vni: APP,
         vip: VIP.into(),
         backends: vec![TASK.into()],
+        prefers_local: false,
     }];
     lab.sync();
     lab

@@ -431,7 +431,7 @@ impl Reference {
             let backends = |vip: Ipv4Addr| {
                 let mut services = self.tables.services.iter();
                 let service = services.find(|service| service.vni == vni && v4(service.vip) == vip)?;
-                Some(service.backends.iter().copied().map(v4).collect::<Vec<_>>())
+                Some(self.candidates(service))
             };
             if backends(packet.destination).is_none() {
                 let mut allowed = self.to_endpoint(vni, packet.destination, packet, segment, mtu);
@@ -458,6 +458,21 @@ impl Reference {
             return drop(DropReason::ControlPort);
         }
         vec![Verdict::Pass]
+    }
+
+    /// Returns the tasks that may get a new flow. Any of them may be next, because round robin starts at
+    /// random.
+    fn candidates(&self, service: &ServiceEntry) -> Vec<Ipv4Addr> {
+        let all = service.backends.iter().copied().map(v4);
+        let is_local = |task: &Ipv4Addr| {
+            self.endpoint(service.vni, *task)
+                .is_some_and(|task| task.local.is_some())
+        };
+        let local: Vec<Ipv4Addr> = all.clone().filter(is_local).collect();
+        if service.prefers_local && !local.is_empty() {
+            return local;
+        }
+        all.collect()
     }
 
     /// Whether a connection to a task's own address may collide with a connection to a VIP.

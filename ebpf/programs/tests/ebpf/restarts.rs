@@ -48,6 +48,7 @@ fn lab(hook: Hook) -> Lab {
         vni: APP,
         vip: IpAddr::V4(app(VIP)),
         backends: vec![IpAddr::V4(app(10)), IpAddr::V4(app(11))],
+        prefers_local: false,
     });
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         lab.tables.published.push(published_port(HERE, protocol, 10, 1));

@@ -99,6 +99,7 @@ pub fn lab() -> Lab {
         vni: APP,
         vip: IpAddr::V4(vip),
         backends: backends.iter().map(|b| IpAddr::V4(*b)).collect(),
+        prefers_local: false,
     };
     lab.tables.services = vec![
         service(VIP_HERE, &[NEIGHBOUR]),

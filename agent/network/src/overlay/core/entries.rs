@@ -235,6 +235,7 @@ fn service_entries(
                     .copied()
                     .filter(|backend| backend.is_ipv4() == vip.ip().is_ipv4())
                     .collect(),
+                prefers_local: service.prefers_local,
             }
         }));
     }

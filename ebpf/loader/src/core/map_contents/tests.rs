@@ -32,6 +32,7 @@ fn tables(backends: Vec<IpAddr>) -> Tables {
             vni: 4097,
             vip: ip(2),
             backends,
+            prefers_local: false,
         }],
         networks: vec![network("10.0.1.0/24", ip(1))],
         ..Tables::default()
@@ -78,6 +79,21 @@ fn a_backend_without_an_endpoint_is_left_out() {
     let contents = build_contents(&tables(vec![ip(3), ip(99)]), &BTreeMap::new());
     assert_eq!(contents.endpoints[&endpoint_key(4097, ip(2))].backends, 1);
     assert_eq!(contents.backends.len(), 1);
+}
+
+#[test]
+fn a_remote_backend_keeps_its_flows_while_a_local_one_is_preferred() {
+    let mut tables = tables(vec![ip(3), ip(4)]);
+    tables.services[0].prefers_local = true;
+    let contents = build_contents(&tables, &BTreeMap::new());
+    let chosen: Vec<Address> = contents
+        .backends
+        .values()
+        .map(|backend| backend.address)
+        .collect();
+    assert_eq!(chosen, [address(ip(3))]);
+    let remote = contents.endpoints[&endpoint_key(4097, ip(4))];
+    assert_eq!((remote.vip, remote.flags), (address(ip(2)), ENDPOINT_SERVING));
 }
 
 #[test]

@@ -1,9 +1,11 @@
-//! Load-balances connections from containers to a service's virtual IP (VIP). Each connection stays with one
-//! task. If the service has no task, the client is refused. This file also translates the replies, and lets a
-//! task call its own service. `port_collisions.rs` handles clients that also dial a task's own address.
+//! Load-balances connections from containers to a service's virtual IP (VIP), by round robin. Each
+//! connection stays with one task. If the service has no task, the client is refused. This file also
+//! translates the replies, and lets a task call its own service. `port_collisions.rs` handles clients that
+//! also dial a task's own address.
 
+use aya_ebpf::bindings::BPF_ANY;
+use aya_ebpf::helpers::bpf_get_prandom_u32;
 use skep_ebpf_common::flow_state::is_closed;
-use skep_ebpf_common::hash::{flow_hash, scale};
 use skep_ebpf_common::{
     Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_BYPASSED,
     FLOW_VIP, FlowKey, MARK_GONE, MARK_SILENT, POLICY_OVERLAY, RST, SEEN,
@@ -15,7 +17,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
-use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
+use crate::maps::{BACKENDS, ENDPOINTS, VIP_COUNTERS, is_gone, is_marked, mark};
 use crate::port_collisions::{self, Search};
 use crate::scratch::{NetworkScratch, PacketScratch, Scratch};
 use crate::skb::Skb;
@@ -208,25 +210,35 @@ fn is_serving<A: Family>(network: &NetworkScratch<A>, headers: &Headers<A>, task
     endpoint.flags & ENDPOINT_SERVING != 0 && !is_node_down
 }
 
-/// Selects a backend by hash. Skips dead nodes, and uses nodes whose agent is down only as a fallback.
+/// Advances the counter of the packet's VIP, and returns it. A new counter starts at random, so that the
+/// nodes do not all begin with the same task. This is a separate function to save stack.
+#[inline(never)]
+fn next_turn<A: Family>(packet: &PacketScratch<A>, network: &NetworkScratch<A>) -> u32 {
+    let key = endpoint_key(network.vni, packet.headers.tuple.destination_be);
+    if let Some(counter) = VIP_COUNTERS.get_ptr_mut(&key) {
+        // SAFETY: one number that any CPU may write. After a lost update, a task gets two turns.
+        let counter = unsafe { &mut *counter };
+        *counter = counter.wrapping_add(1);
+        return *counter;
+    }
+    // SAFETY: helper without arguments.
+    let first = unsafe { bpf_get_prandom_u32() };
+    // If the insert fails, the next connection gets a random task, too.
+    VIP_COUNTERS
+        .insert(&key, &first, u64::from(BPF_ANY))
+        .unwrap_or(());
+    first
+}
+
+/// Selects the next backend. Skips dead nodes, and uses nodes whose agent is down only as a fallback.
 /// Returns zero if no backend is found.
 #[inline(always)]
 fn pick<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, backends: u32) -> A {
-    let from = packet.headers.tuple;
-    let client = from.source_be.address();
-    let seed = u64::from(from.destination_be.digest_be()) ^ u64::from(packet.now_s) << 32;
-    let hash = flow_hash(
-        seed,
-        &client,
-        from.source_port_be,
-        from.destination_port_be,
-        packet.headers.protocol,
-    );
-    let mut slot = scale(hash, backends);
+    let mut slot = next_turn(packet, network).checked_rem(backends).unwrap_or(0);
     let mut key = BackendKey {
         network: network.vni,
         slot,
-        vip: from.destination_be.address(),
+        vip: packet.headers.tuple.destination_be.address(),
     };
     // Keep the fallback backend in the scratch map, not in a local variable, so that the verifier does not
     // track it through the loop.

@@ -26,6 +26,7 @@ fn a_refused_packet_creates_no_flow() {
         vni: APP,
         vip: DB_VIP_V6.into(),
         backends: vec![address_v6(DB).into()],
+        prefers_local: false,
     });
     protect_db(&mut lab);
     lab.sync();

@@ -195,7 +195,8 @@ fn vip_without_tasks_stays_in_tables() {
         [ServiceEntry {
             vni: 4097,
             vip: address(2),
-            backends: Vec::new()
+            backends: Vec::new(),
+            prefers_local: false,
         }]
     );
     assert!(built.problems.is_empty());

@@ -27,6 +27,7 @@ fn service(id: &str, network: &str, vip: &str, aliases: &[&str]) -> Assignments 
         service_id: id.into(),
         network_id: network.into(),
         name: format!("shop_{id}"),
+        prefers_local: false,
         vips: vip.parse().into_iter().collect(),
         aliases: aliases.iter().map(|alias| (*alias).into()).collect(),
     })
