@@ -28,6 +28,7 @@ mod many_ports;
 mod mesh_traffic;
 mod multicast;
 mod netns;
+mod outer_headers;
 mod overlay_traffic;
 mod packets;
 mod path_mtu;

@@ -9,7 +9,7 @@
 //! the device too, for `DRAIN_MS`.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
-use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_get_prandom_u32, bpf_ktime_get_coarse_ns};
+use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_ktime_get_coarse_ns};
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_REPLY, OVERLAY, OuterHeader};
 use skep_ebpf_programs::checksum::finish;
@@ -232,7 +232,7 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
         return Verdict::UNDECIDED;
     };
     // SAFETY: the buffer is per CPU, and only one program uses it at a time.
-    let EncapBuffer { fib, head } = unsafe { &mut *buffer };
+    let EncapBuffer { fib, head, sent } = unsafe { &mut *buffer };
     clear(fib);
     fib.family = <u32 as Family>::NUMBER;
     fib.l4_protocol = UDP;
@@ -250,8 +250,9 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     head[..6].copy_from_slice(&fib.dmac);
     head[6..12].copy_from_slice(&fib.smac);
     [head[12], head[13]] = ETHERTYPE_IPV4.to_be_bytes();
-    write_ip(head, length, ecn(&inner), source_be, remote);
     [head[34], head[35]] = source_port(skb).to_be_bytes();
+    write_id(head, sent, skb.segments());
+    write_ip(head, length, ecn(&inner), source_be, remote);
     [head[36], head[37]] = data_port_be().to_ne_bytes();
     // The UDP checksum stays zero, as RFC 7348 allows.
     [head[38], head[39]] = (length - 20).to_be_bytes();
@@ -312,14 +313,24 @@ fn ecn(inner: &[u8; 16]) -> u8 {
     }
 }
 
+/// Writes the outer IP id. Without DF, the receiver's GRO merges only packets with consecutive ids
+/// (`inet_gro_flush` in Linux), so the id is a counter. The source port in `head` offsets it for each stream.
+///
+/// The inner id is not copied, because IPv6 has none. A container could also choose it, and so mix its
+/// fragments into the packets of others.
+#[inline(always)]
+fn write_id(head: &mut [u8; L3 + ENCAP_LEN], sent: &mut u16, segments: u32) {
+    let id = sent.wrapping_add(u16::from_be_bytes([head[34], head[35]]));
+    [head[18], head[19]] = id.to_be_bytes();
+    // Each segment of a GSO packet gets its own id.
+    *sent = sent.wrapping_add(segments.max(1) as u16);
+}
+
 #[inline(always)]
 fn write_ip(head: &mut [u8; L3 + ENCAP_LEN], length: u16, ecn: u8, source_be: u32, remote: u32) {
     head[14] = 0x45;
     head[15] = ecn;
     [head[16], head[17]] = length.to_be_bytes();
-    // SAFETY: helper without arguments.
-    let datagram = unsafe { bpf_get_prandom_u32() } as u16;
-    [head[18], head[19]] = datagram.to_be_bytes();
     head[22] = 64;
     head[23] = UDP;
     [head[24], head[25]] = [0, 0];

@@ -243,4 +243,6 @@ pub const ENCAP_LEN: usize = 20 + 8 + 8 + 14;
 pub struct EncapBuffer {
     pub fib: FibLookup,
     pub head: [u8; L3 + ENCAP_LEN],
+    /// The number of packets that this CPU has encapsulated. It persists between packets.
+    pub sent: u16,
 }

@@ -1,0 +1,78 @@
+//! Tests the outer headers that the fast path adds to packets for another node.
+
+use std::net::Ipv6Addr;
+
+use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
+use nix::unistd::Pid;
+use skep_ebpf_loader::*;
+
+use crate::lab::{Lab, node_address};
+use crate::packets::{TCP, UDP};
+use crate::single_packets::{self, FAR, HERE, container_frame};
+use crate::workloads::APP;
+
+const HERE_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 10);
+const FAR_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 12);
+
+/// The fast path needs IP forwarding, and the next hop's MAC address.
+fn lab() -> Lab {
+    let mut lab = single_packets::lab();
+    lab.network(APP, "fd00:1::/64", false);
+    lab.add_ipv6_address(0, 0, HERE_V6);
+    lab.add_ipv6_address(2, 0, FAR_V6);
+    lab.sync();
+    set_sysctl(&lab, "conf/all/forwarding", "1");
+    let peer = node_address(2);
+    let neighbour = format!("neigh replace {peer} lladdr 02:aa:00:00:00:02 dev eth0");
+    lab.nodes[0].space.ip(&neighbour);
+    lab
+}
+
+fn set_sysctl(lab: &Lab, name: &str, value: &str) {
+    let write = || std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value);
+    lab.nodes[0].space.run(write).expect(name);
+}
+
+/// Sends the frames from the first container, all on one CPU. Returns the encapsulated frames.
+fn encapsulate(lab: &mut Lab, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let ifindex = lab.containers[0].endpoints[0].local.expect("local").ifindex;
+    lab.nodes[0].with(|datapath| {
+        let mut cpus = CpuSet::new();
+        cpus.set(sched_getcpu().expect("a CPU")).expect("a valid CPU");
+        sched_setaffinity(Pid::from_raw(0), &cpus).expect("pin this thread");
+        let mut sent = Vec::new();
+        for bytes in frames {
+            let packet = TestPacket {
+                bytes,
+                ifindex,
+                segment_size: 0,
+                repeat: 1,
+            };
+            let outcome = datapath.test_run(Program::Container, &packet).expect("run");
+            assert_eq!(outcome.bytes.len(), bytes.len() + 50, "{:?}", outcome.verdict);
+            sent.push(outcome.bytes);
+        }
+        sent
+    })
+}
+
+fn datagram_v6() -> Vec<u8> {
+    let macs = &container_frame(HERE, FAR, UDP, 80).bytes()[..12];
+    let ip = [0x86, 0xdd, 0x60, 0, 0, 0, 0, 8, UDP, 64];
+    let udp = [0x9c, 0x40, 0, 80, 0, 8, 1, 1];
+    [macs, &ip, &HERE_V6.octets(), &FAR_V6.octets(), &udp].concat()
+}
+
+/// The receiver's GRO merges only such packets.
+#[test]
+fn packets_of_a_burst_have_consecutive_ids() {
+    let mut lab = lab();
+    for frame in [container_frame(HERE, FAR, TCP, 80).bytes(), datagram_v6()] {
+        let sent = encapsulate(&mut lab, &vec![frame; 4]);
+        let ids: Vec<u16> = sent
+            .iter()
+            .map(|outer| u16::from_be_bytes([outer[18], outer[19]]))
+            .collect();
+        assert_eq!(ids, [0, 1, 2, 3].map(|at| ids[0].wrapping_add(at)));
+    }
+}
