@@ -11,6 +11,8 @@ const KERNEL_NAME_LENGTH: usize = 15;
 pub enum Capacity {
     /// The same on every node. It is 0 for socket storage, which has no limit.
     Fixed(u32),
+    /// The entries of an LRU map. A node with many CPUs gets more.
+    Lru(u32),
     /// The node's max number of established flows.
     Flows,
     /// Enough for the routes to flows.

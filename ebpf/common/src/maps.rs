@@ -81,10 +81,10 @@ macro_rules! with_maps {
                 /// A counter that user space increments after each change of the policy. Flows are then
                 /// evaluated again.
                 POLICY_GENERATION: Array<u32>, Fixed(1), Inherited;
-                VIOLATIONS: LruHashMap<ViolationKey, u64>, Fixed(2048), Pinned;
+                VIOLATIONS: LruHashMap<ViolationKey, u64>, Lru(2048), Pinned;
                 /// The recent broadcast and multicast datagrams of containers under network policy. See
                 /// `multicast_replies.rs`.
-                MULTICAST_QUERIES: LruHashMap<QueryKey, QueryValue>, Fixed(2048), Inherited;
+                MULTICAST_QUERIES: LruHashMap<QueryKey, QueryValue>, Lru(2048), Inherited;
                 ROWS: Array<Row>, Fixed(MAX_ROWS), Pinned;
                 TASKS: Array<TaskValue>, Fixed(MAX_TASKS), Pinned;
                 /// Established flows. Only user space evicts them. Entries are allocated on demand, because
@@ -103,16 +103,16 @@ macro_rules! with_maps {
                 /// `UdpQuota` in the programs.
                 UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
                 HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
-                FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Fixed(8_192), Pinned;
+                FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Lru(8_192), Pinned;
                 /// The round-robin counters of the VIPs that local containers have called recently.
-                VIP_COUNTERS: LruHashMap<EndpointKey, u32>, Fixed(4096), Unpinned;
+                VIP_COUNTERS: LruHashMap<EndpointKey, u32>, Lru(4096), Unpinned;
                 /// The peers to which a local task has sent first from a published UDP port.
-                PORT_CLAIMS: LruHashMap<ClaimKey, ClaimValue>, Fixed(16_384), Inherited;
+                PORT_CLAIMS: LruHashMap<ClaimKey, ClaimValue>, Lru(16_384), Inherited;
                 /// The recent outside clients of this node's published UDP ports, by their flow's hash.
                 UDP_CLIENTS: Array<ClientSlot>, Fixed(CLIENT_SLOTS), Inherited;
                 /// The hashes of TCP connections that the firewall forwards to other hosts. See
                 /// `migration_passthrough.rs`.
-                FORWARDED_FLOWS: LruHashMap<u32, u32>, Fixed(8_192), Unpinned;
+                FORWARDED_FLOWS: LruHashMap<u32, u32>, Lru(8_192), Unpinned;
                 /// The value is 1 once a client has reached a published port through IPsec. See `ipsec.rs`.
                 IPSEC_SEEN: Array<u32>, Fixed(1), Inherited;
                 /// The previous layout's tables during an upgrade (see `flows::find`). At other times, these

@@ -9,8 +9,18 @@
 //! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a quota:
 //! [`UdpQuota`].
 
-/// Counts unfinished handshakes per second. All CPUs write without a lock, because a few lost updates do not
-/// matter.
+/// A CPU updates [`Handshakes`] once its own count has changed by this much. The node's count is thus wrong
+/// by less than this for each CPU, which is small against a limit of 16,384 or more.
+const BATCH: u32 = 16;
+
+/// The handshakes that one CPU has begun, minus those that it has finished, since it last updated
+/// [`Handshakes`]. A connection's packets usually arrive on one CPU, so this stays near zero without a flood.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct LocalHandshakes(i32);
+
+/// Counts the node's unfinished handshakes per second. All CPUs write without a lock, because a few lost
+/// updates do not matter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Handshakes {
@@ -23,21 +33,29 @@ pub struct Handshakes {
 impl Handshakes {
     /// Counts a new handshake. Returns whether `limit` was exceeded in this or the previous second.
     #[inline(always)]
-    pub fn begin(&mut self, now_s: u32, limit: u32) -> bool {
-        if self.second != now_s {
-            self.second = now_s;
-            self.unfinished = 0;
-        }
-        self.unfinished += 1;
-        if self.unfinished > limit {
-            self.flooded_s = now_s;
+    pub fn begin(&mut self, local: &mut LocalHandshakes, now_s: u32, limit: u32) -> bool {
+        local.0 += 1;
+        if local.0 >= BATCH as i32 {
+            local.0 = 0;
+            if self.second != now_s {
+                self.second = now_s;
+                self.unfinished = 0;
+            }
+            self.unfinished += BATCH;
+            if self.unfinished > limit {
+                self.flooded_s = now_s;
+            }
         }
         now_s.wrapping_sub(self.flooded_s) <= 1
     }
 
     #[inline(always)]
-    pub fn finish(&mut self) {
-        self.unfinished = self.unfinished.saturating_sub(1);
+    pub fn finish(&mut self, local: &mut LocalHandshakes) {
+        local.0 -= 1;
+        if local.0 <= -(BATCH as i32) {
+            local.0 = 0;
+            self.unfinished = self.unfinished.saturating_sub(BATCH);
+        }
     }
 }
 
@@ -141,22 +159,43 @@ mod tests {
 
     use super::*;
 
+    const LIMIT: u32 = 1024;
+
     #[test]
-    fn completed_handshakes_are_not_a_flood() {
+    fn completed_handshakes_leave_the_shared_count_alone() {
         let mut handshakes = Handshakes::default();
+        let mut local = LocalHandshakes::default();
         for number in 0..1_000_000_u32 {
-            assert!(!handshakes.begin(100 + number / 200_000, 10));
-            handshakes.finish();
+            assert!(!handshakes.begin(&mut local, 100 + number / 200_000, LIMIT));
+            assert_eq!(handshakes, Handshakes::default());
+            handshakes.finish(&mut local);
         }
     }
 
     #[test]
-    fn flood_state_clears_after_one_second() {
+    fn handshakes_that_finish_on_another_cpu_are_not_a_flood() {
         let mut handshakes = Handshakes::default();
-        let flooded = (0..20).filter(|_| handshakes.begin(100, 10)).count();
-        assert_eq!(flooded, 10);
-        assert!(handshakes.begin(101, 10));
-        assert!(!handshakes.begin(102, 10));
+        let [mut first, mut second] = [LocalHandshakes::default(); 2];
+        for _ in 0..100 * LIMIT {
+            assert!(!handshakes.begin(&mut first, 100, LIMIT));
+            handshakes.finish(&mut second);
+        }
+    }
+
+    #[test]
+    fn flood_is_counted_across_cpus_and_clears_after_one_second() {
+        const CPUS: u32 = 8;
+        let mut handshakes = Handshakes::default();
+        let mut cpus = [LocalHandshakes::default(); CPUS as usize];
+        let first =
+            (0..2 * LIMIT).find(|number| handshakes.begin(&mut cpus[(number % CPUS) as usize], 100, LIMIT));
+        assert!(
+            (LIMIT..=LIMIT + CPUS * BATCH).contains(&first.unwrap()),
+            "{first:?}"
+        );
+        let mut idle = LocalHandshakes::default();
+        assert!(handshakes.begin(&mut idle, 101, LIMIT));
+        assert!(!handshakes.begin(&mut idle, 102, LIMIT));
     }
 
     #[test]

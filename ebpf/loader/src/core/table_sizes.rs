@@ -1,5 +1,5 @@
 //! Sizes the flow tables so that they use a share of the node's memory, within a minimum and a maximum number
-//! of flows. Also sizes the buffer for `skep flows`.
+//! of flows. Also sizes the LRU maps and the buffer for `skep flows` by the number of CPUs.
 
 use skep_ebpf_common::map_spec::Capacity;
 
@@ -23,16 +23,26 @@ pub fn max_flows(memory: u64) -> u32 {
 pub fn max_entries(capacity: Capacity, max_flows: u32, processors: usize) -> u32 {
     match capacity {
         Capacity::Fixed(entries) => entries,
+        Capacity::Lru(entries) => lru_entries(entries, processors),
         Capacity::Flows => max_flows,
         Capacity::Routes => max_routes(max_flows),
-        Capacity::HalfOpenTcp => half_open_flows(max_flows),
-        Capacity::HalfOpenOther => half_open_flows(max_flows / 2),
+        Capacity::HalfOpenTcp => lru_entries(half_open_flows(max_flows), processors),
+        Capacity::HalfOpenOther => lru_entries(half_open_flows(max_flows / 2), processors),
         Capacity::Samples => sample_buffer_size(processors),
     }
 }
 
-/// Size of the table of half-open TCP flows to published ports. The three other tables of half-open flows are
-/// half as large.
+/// The size of an LRU map that needs `entries`. Each CPU reserves up to 128 free entries (`LOCAL_FREE_TARGET`
+/// in kernel/bpf/bpf_lru_list.c), and the map evicts once no others are free. The result keeps those reserves
+/// within half of the map.
+fn lru_entries(entries: u32, processors: usize) -> u32 {
+    const ENTRIES_PER_CPU: u32 = 2 * 128;
+    let processors = u32::try_from(processors).unwrap_or(u32::MAX);
+    entries.max(processors.saturating_mul(ENTRIES_PER_CPU))
+}
+
+/// The min size of the table of half-open TCP flows to published ports. The three other tables of half-open
+/// flows are half as large.
 pub fn half_open_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }
@@ -68,6 +78,18 @@ mod tests {
         assert!(large > 3 * MIN_FLOWS, "{large}");
         assert!(u64::from(large) * BYTES_PER_FLOW <= (64 << 30) / 400);
         assert_eq!(max_flows(u64::MAX), MAX_FLOWS);
+    }
+
+    #[test]
+    fn lru_maps_grow_with_many_cpus() {
+        for (capacity, small) in [
+            (Capacity::Lru(2048), 2048),
+            (Capacity::HalfOpenTcp, 16_384),
+            (Capacity::HalfOpenOther, 8192),
+        ] {
+            let sizes = [1, 8, 128].map(|processors| max_entries(capacity, MIN_FLOWS, processors));
+            assert_eq!(sizes, [small, small, 32_768], "{capacity:?}");
+        }
     }
 
     #[test]

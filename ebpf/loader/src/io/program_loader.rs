@@ -117,7 +117,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     let cookie = netns_cookie::cookie()?;
     let half_open = half_open_flows(source.max_flows);
     // `settings` is part of the program cache's key. It must cover everything that is set on the loader
-    // below, except the size of `SAMPLES`, which no cached program uses.
+    // below, except the number of CPUs, which only sizes new maps.
     let settings = format!(
         "{:?}",
         (config, cookie, source.max_flows, gated, source.previous_flows)
@@ -158,8 +158,9 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
 
 /// Sets the capacity and the pin of each map.
 fn configure_maps(loader: &mut EbpfLoader<'_>, source: &Source<'_>) {
-    // The sample buffer has a minimum size, so an unknown CPU count is harmless.
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    // Packets arrive on all CPUs, not only on those that the agent may use. Each map has a minimum size, so
+    // an unknown count is harmless.
+    let processors = aya::util::online_cpus().map_or(1, |cpus| cpus.len());
     for map in maps::ALL {
         loader.map_max_entries(map.name, max_entries(map.capacity, source.max_flows, processors));
         let pin = match map.pinning {

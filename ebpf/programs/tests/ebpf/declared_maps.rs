@@ -26,16 +26,18 @@ fn the_object_has_only_the_declared_maps() {
 #[test]
 fn maps_are_pinned_and_sized_as_declared() {
     let lab = Lab::with_flows(65_536);
+    let min_lru = 256 * aya::util::online_cpus().expect("the CPUs").len() as u32;
     for map in maps::ALL {
         let pinned = MapInfo::from_pin(lab.nodes[0].pins().join(map.name));
         assert_eq!(pinned.is_ok(), map.is_pinned(), "{}", map.name);
         let Ok(info) = pinned else { continue };
         let entries = match map.capacity {
             Capacity::Fixed(entries) => entries,
+            Capacity::Lru(entries) => min_lru.max(entries),
             Capacity::Flows => 65_536,
             Capacity::Routes => 131_072,
-            Capacity::HalfOpenTcp => 8192,
-            Capacity::HalfOpenOther => 4096,
+            Capacity::HalfOpenTcp => min_lru.max(8192),
+            Capacity::HalfOpenOther => min_lru.max(4096),
             Capacity::Samples => panic!("{} would outlive its reader", map.name),
         };
         assert_eq!(

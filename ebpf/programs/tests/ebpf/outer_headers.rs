@@ -1,5 +1,6 @@
 //! Tests the outer headers that the fast path adds to packets for another node.
 
+use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
@@ -7,7 +8,7 @@ use nix::unistd::Pid;
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, node_address};
-use crate::packets::{TCP, UDP};
+use crate::packets::{Frame, TCP, UDP};
 use crate::single_packets::{self, FAR, HERE, container_frame};
 use crate::workloads::APP;
 
@@ -75,4 +76,25 @@ fn packets_of_a_burst_have_consecutive_ids() {
             .collect();
         assert_eq!(ids, [0, 1, 2, 3].map(|at| ids[0].wrapping_add(at)));
     }
+}
+
+#[test]
+fn streams_use_all_paths_of_a_multipath_route() {
+    let mut lab = lab();
+    set_sysctl(&lab, "fib_multipath_hash_policy", "1");
+    let space = &lab.nodes[0].space;
+    space.ip("neigh replace 192.0.2.201 lladdr 02:aa:00:00:01:01 dev eth0");
+    space.ip("neigh replace 192.0.2.202 lladdr 02:aa:00:00:01:02 dev eth0");
+    let peer = node_address(2);
+    space.ip(&format!(
+        "route add {peer} nexthop via 192.0.2.201 nexthop via 192.0.2.202"
+    ));
+    let frame = |source_port| Frame {
+        source_port,
+        ..container_frame(HERE, FAR, UDP, 80)
+    };
+    let frames: Vec<Vec<u8>> = (40_000..40_064).map(|port| frame(port).bytes()).collect();
+    let sent = encapsulate(&mut lab, &frames);
+    let next_hops: BTreeSet<&[u8]> = sent.iter().map(|outer| &outer[..6]).collect();
+    assert_eq!(next_hops.len(), 2, "{next_hops:02x?}");
 }

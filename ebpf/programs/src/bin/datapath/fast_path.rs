@@ -240,6 +240,11 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     fib.__bindgen_anon_1.tot_len = max_wire_length;
     fib.__bindgen_anon_3.ipv4_src = source_be;
     fib.__bindgen_anon_4.ipv4_dst = remote.to_be();
+    // A multipath route may hash the ports.
+    let port = source_port(skb);
+    [head[34], head[35]] = port.to_be_bytes();
+    fib.sport = port.to_be();
+    fib.dport = data_port_be();
     let size = size_of::<FibLookup>() as i32;
     // SAFETY: `size` is the size of `fib`.
     let result = unsafe { bpf_fib_lookup(skb.raw().cast(), fib, size, 0) };
@@ -250,7 +255,6 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     head[..6].copy_from_slice(&fib.dmac);
     head[6..12].copy_from_slice(&fib.smac);
     [head[12], head[13]] = ETHERTYPE_IPV4.to_be_bytes();
-    [head[34], head[35]] = source_port(skb).to_be_bytes();
     write_id(head, sent, skb.segments());
     write_ip(head, length, ecn(&inner), source_be, remote);
     [head[36], head[37]] = data_port_be().to_ne_bytes();

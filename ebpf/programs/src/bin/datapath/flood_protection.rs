@@ -18,8 +18,11 @@ pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, hash: u32) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
         return 0;
     };
+    let Some(scratch) = A::scratch() else {
+        return 0;
+    };
     // SAFETY, here and below: the values are plain integers that any CPU may write.
-    if !unsafe { &mut *handshakes }.begin(packet.now_s, half_open_flows()) {
+    if !unsafe { &mut *handshakes }.begin(&mut scratch.handshakes, packet.now_s, half_open_flows()) {
         return 0;
     }
     let (bucket, fingerprint) = bucket_of(&packet.headers.tuple.source_be.address());
@@ -38,12 +41,21 @@ pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, hash: u32) -> u32 {
 /// Records that the client of `packet.key` has completed its handshake. Always returns 0.
 #[inline(never)]
 pub fn record_handshake<A: Family>(packet: &PacketScratch<A>) -> u32 {
+    let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
+        return 0;
+    };
+    let Some(scratch) = A::scratch() else {
+        return 0;
+    };
+    let handshakes = unsafe { &mut *handshakes };
+    handshakes.finish(&mut scratch.handshakes);
     let (bucket, fingerprint) = bucket_of(&packet.key.client);
-    if let (Some(handshakes), Some(known)) = (HANDSHAKES.get_ptr_mut(0), SYN_VERIFIED.get_ptr_mut(bucket)) {
-        unsafe {
-            (*handshakes).finish();
-            *known = VerifiedClient::new(fingerprint, packet.now_s);
-        }
+    let verified = VerifiedClient::new(fingerprint, packet.now_s);
+    // Write only a change, because all connections of a load balancer share this entry.
+    if let Some(known) = SYN_VERIFIED.get_ptr_mut(bucket)
+        && unsafe { *known } != verified
+    {
+        unsafe { *known = verified };
     }
     0
 }

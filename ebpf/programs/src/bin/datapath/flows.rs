@@ -211,7 +211,11 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
         && let Some(own_ports) = NO_PORT_SNAT.get_ptr_mut(0)
     {
         // SAFETY: one number that any CPU may write.
-        unsafe { *own_ports = 0 };
+        let own_ports = unsafe { &mut *own_ports };
+        // Write only a change, because all CPUs read this entry.
+        if *own_ports != 0 {
+            *own_ports = 0;
+        }
     }
     if FLOWS.get_ptr_mut(&packet.key).is_some() && FLOWS.remove(&packet.key).is_err() {
         return false;

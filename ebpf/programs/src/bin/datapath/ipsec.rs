@@ -32,6 +32,9 @@ pub fn is_decrypted<A: Family>(skb: &Skb, headers: &Headers<A>) -> u32 {
     if unsafe { bpf_skb_get_xfrm_state(skb.raw(), 0, state.as_mut_ptr(), size, 0) } != 0 {
         return 0;
     }
-    unsafe { *seen = 1 };
+    // Write only a change, because all CPUs read this entry.
+    if unsafe { *seen } == 0 {
+        unsafe { *seen = 1 };
+    }
     1
 }

@@ -42,7 +42,7 @@ with_maps!(statics);
 /// The capacity in the object. The loader replaces it if it depends on the node.
 const fn max_entries(spec: &MapSpec) -> u32 {
     match spec.capacity {
-        Capacity::Fixed(entries) => entries,
+        Capacity::Fixed(entries) | Capacity::Lru(entries) => entries,
         _ => 1,
     }
 }
@@ -85,7 +85,7 @@ static MIGRATING: Global<u32> = Global::new(0);
 /// programs handle the packets until `UPGRADE_GATE` is set to 1.
 #[unsafe(no_mangle)]
 static GATED: Global<u32> = Global::new(0);
-/// Size of `HALF_OPEN`.
+/// The min size of `HALF_OPEN`.
 #[unsafe(no_mangle)]
 static HALF_OPEN_FLOWS: Global<u32> = Global::new(0);
 /// The max number of routes that one node may announce: half the size of `ROUTES`.

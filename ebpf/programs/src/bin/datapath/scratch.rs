@@ -13,6 +13,7 @@ use skep_ebpf_common::{
     Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row, RuleKey, Sample,
     Workload,
 };
+use skep_ebpf_programs::flood_detection::LocalHandshakes;
 use skep_ebpf_programs::flow_history::RecentKinds;
 use skep_ebpf_programs::flow_sampler::Sampler;
 use skep_ebpf_programs::headers::{Headers, Tuple};
@@ -44,6 +45,8 @@ pub struct Scratch<A> {
     /// helper call on older kernels.
     pub sampler: Sampler,
     pub history: HistoryScratch,
+    /// It persists between packets. Only `flood_protection.rs` uses it, through its own lookup.
+    pub handshakes: LocalHandshakes,
 }
 
 /// The packet's headers, and its entries in the tables of `flows.rs`.
