@@ -44,6 +44,7 @@ mod channels;
 mod etc_files;
 mod events;
 mod inspections;
+mod nat_removal;
 #[cfg(test)]
 mod tests;
 mod worker;
@@ -52,6 +53,7 @@ use call_limiter::CallLimiter;
 pub use channels::Channels;
 use events::Event;
 use inspections::{Inspection, Inspections};
+use nat_removal::NatRemoval;
 use worker::{Outcome, Worker};
 
 /// How often all containers are listed, regardless of events.
@@ -258,8 +260,12 @@ impl Reconciler {
     async fn run_connected(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
         relist.tick().await;
+        let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
         loop {
             let plan = self.step();
+            if self.worker.network().is_some() {
+                nat_removal.sync(&self.observed.containers, &self.desired.borrow());
+            }
             let wake = plan.wake_at.map(|at| self.started + Duration::from_millis(at));
             let result = tokio::select! {
                 Ok(()) = self.desired.changed() => {

@@ -3,6 +3,8 @@
 
 mod api;
 mod fixture;
+#[path = "../swarm/task_netfilter.rs"]
+mod task_netfilter;
 mod traffic;
 
 use std::process::ExitCode;

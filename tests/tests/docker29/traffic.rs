@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::network::OUTSIDE_ADDRESS;
-use skep_tests::suite::{Test, gate};
+use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, client, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
@@ -25,6 +25,10 @@ pub const TESTS: &[Test<Cluster>] = &[
     gate(
         "an_unspecified_subnet_is_any_subnet_of_its_size",
         an_unspecified_subnet_is_any_subnet_of_its_size,
+    ),
+    slow(
+        "only_tasks_with_a_firewall_are_tracked",
+        only_tasks_with_a_firewall_are_tracked,
     ),
 ];
 
@@ -92,6 +96,10 @@ fn containers_reach_the_outside_by_name(cluster: &Cluster) -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+fn only_tasks_with_a_firewall_are_tracked(cluster: &Cluster) -> Result<()> {
+    super::task_netfilter::only_tasks_with_a_firewall_are_tracked(cluster, "docker-dns")
 }
 
 fn an_unspecified_subnet_is_any_subnet_of_its_size(cluster: &Cluster) -> Result<()> {

@@ -26,6 +26,7 @@ mod roles_and_tokens;
 mod secrets;
 mod service_modes;
 mod service_options;
+mod task_netfilter;
 mod updates;
 mod updates_under_load;
 mod volume_moves;

@@ -410,36 +410,6 @@ fn a_task_is_in_the_lan_and_on_an_overlay(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// Returns the number of conntrack entries in a container's namespace, after one connection to `server`.
-fn tracked(fixture: &Fixture, container: &TaskContainer, server: &str) -> Result<u32> {
-    // A DNS query would count, because the loopback is always tracked.
-    let address = swarm::virtual_ip(fixture.node(1), server, "quick")?;
-    reaches(fixture, container, &[address.to_string()])?;
-    let count = [
-        "exec",
-        &container.id,
-        "cat",
-        "/proc/sys/net/netfilter/nf_conntrack_count",
-    ];
-    Ok(fixture.node(container.node).docker_ok(&count)?.trim().parse()?)
-}
-
 fn only_tasks_with_a_firewall_are_tracked(fixture: &Fixture) -> Result<()> {
-    create(fixture, "quick", &[])?;
-    let plain = fixture.create("plain", &["--network", "quick"], "1/1")?;
-    let options = ["--network", "quick", "--cap-add", "NET_ADMIN"];
-    let guarded = fixture.create("guarded", &options, "1/1")?;
-    let from_plain = tracked(fixture, &plain[0], "guarded")?;
-    let from_guarded = tracked(fixture, &guarded[0], "plain")?;
-    ensure!(
-        from_plain == 0 && from_guarded > 0,
-        "{from_plain}, {from_guarded}"
-    );
-    // The address of the Engine's resolver is still translated. That resolver knows the containers of its
-    // node.
-    let query = ["exec", &plain[0].id, "nslookup", &plain[0].name, "127.0.0.11"];
-    fixture.node(plain[0].node).docker_ok(&query)?;
-    fixture.remove(&["plain", "guarded"])?;
-    fixture.docker(&["network", "rm", "quick"])?;
-    Ok(())
+    super::task_netfilter::only_tasks_with_a_firewall_are_tracked(&fixture.cluster, "DOCKER_OUTPUT")
 }

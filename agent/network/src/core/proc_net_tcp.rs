@@ -3,7 +3,7 @@
 //! wait for ports to open and for connections to end.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The socket states in the `st` column (include/net/tcp_states.h).
 const ESTABLISHED: u8 = 1;
@@ -43,6 +43,17 @@ pub fn parse(tcp: &str, tcp6: &str) -> Sockets {
 pub fn server_ports(table: &str) -> BTreeSet<u16> {
     let lines = table.lines().filter_map(parse_line);
     let servers = lines.filter(|line| matches!(line.state, LISTEN | CLOSE) && !line.loopback);
+    servers.map(|line| line.port).collect()
+}
+
+/// Returns the ports of the servers in one TCP or UDP table that are bound to exactly this address.
+pub fn server_ports_at(table: &str, address: Ipv4Addr) -> BTreeSet<u16> {
+    // The local address follows the colon of the first column.
+    let local = format!(": {:08X}:", u32::from_ne_bytes(address.octets()));
+    let lines = table.lines().filter(|line| line.contains(&local));
+    let servers = lines
+        .filter_map(parse_line)
+        .filter(|line| matches!(line.state, LISTEN | CLOSE));
     servers.map(|line| line.port).collect()
 }
 

@@ -2,6 +2,7 @@
 //! them.
 
 pub(crate) mod conntrack;
+pub mod docker_dns;
 pub(crate) mod firewalld;
 pub(crate) mod input_filter;
 pub mod iptables;

@@ -51,10 +51,16 @@ pub(crate) async fn list(options: &[&str], arguments: &[&str]) -> Result<String,
 /// # Errors
 /// When the namespace is gone, nft is missing, or nft refuses the script.
 pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), ToolError> {
+    let mut nft = command_inside(namespace, "nft");
+    nft.args(["-f", "-"]);
+    run_with_input("nft", operation, nft, script).await
+}
+
+/// Returns a command that runs `program` in the network namespace of a container.
+pub(crate) fn command_inside(namespace: &Path, program: &str) -> Command {
     let mut nsenter = Command::new("nsenter");
-    nsenter.arg(format!("--net={}", namespace.display()));
-    nsenter.args(["nft", "-f", "-"]);
-    run_with_input("nft", operation, nsenter, script).await
+    nsenter.arg(format!("--net={}", namespace.display())).arg(program);
+    nsenter
 }
 
 /// Like [`run`], but returns `false` if nft refuses the command.

@@ -81,6 +81,12 @@ impl TaskAssignment {
         self.networks.iter().any(|network| network.addresses.is_empty())
     }
 
+    /// Whether the task works without connection tracking. It does if it is only on overlay networks, and
+    /// lacks `NET_ADMIN`, which it would need for its own firewall rules.
+    pub fn can_skip_conntrack(&self) -> bool {
+        !self.networks.is_empty() && !self.has_node_local_network() && !self.spec.container.has_net_admin()
+    }
+
     /// Whether the task needs Docker's DNS resolver, because it has custom name servers or is on a network
     /// whose names only Docker can resolve.
     pub fn needs_docker_resolver(&self) -> bool {

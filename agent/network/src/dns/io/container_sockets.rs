@@ -5,8 +5,11 @@ use std::path::Path;
 
 use skep_common::FileError;
 use skep_dns::{ServerError, Sockets};
+use skep_host::error_format::chain;
 
-use crate::dns::core::redirect::{LISTEN_ADDRESS, dns_redirect_removal_script, dns_redirect_script};
+use crate::dns::core::redirect::{
+    LISTEN_ADDRESS, Redirect, dns_redirect_removal_script, dns_redirect_script,
+};
 use crate::io::tool_error::ToolError;
 use crate::io::{namespace, nft};
 
@@ -34,9 +37,16 @@ pub fn bind(namespace: &Path) -> Result<Sockets, SandboxError> {
 ///
 /// # Errors
 /// When the rules cannot be applied in the namespace.
-pub async fn redirect(namespace: &Path) -> Result<(), ToolError> {
+pub(crate) async fn redirect(namespace: &Path, kind: Redirect) -> Result<(), ToolError> {
     let operation = "redirect a container's DNS queries";
-    nft::apply_inside(namespace, operation, &dns_redirect_script()).await
+    match nft::apply_inside(namespace, operation, &dns_redirect_script(kind)).await {
+        // A kernel may forbid rules that rewrite packets in a user namespace (Docker's `userns-remap`).
+        Err(error @ ToolError::Refused(..)) if kind == Redirect::Stateless => {
+            tracing::debug!(error = %chain(&error), "the DNS redirect falls back to NAT");
+            nft::apply_inside(namespace, operation, &dns_redirect_script(Redirect::Nat)).await
+        }
+        result => result,
+    }
 }
 
 /// Removes the redirection, so that the container's queries go to Docker's resolver again.

@@ -11,11 +11,13 @@ use std::time::Duration;
 use skep_common::backoff::Backoff;
 use skep_dns::{Handle, Table};
 use skep_host::error_format::chain;
+use skep_model::Assignments;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::endpoint::ConnectedEndpoint;
+use crate::dns::core::redirect::Redirect;
 use crate::dns::io::container_sockets::{self, SandboxError};
 use crate::io::namespace;
 
@@ -77,7 +79,12 @@ impl Resolvers {
 
     /// Starts resolvers for new containers, and stops the resolvers of containers that are gone. The caller
     /// must already have given `table` to the DNS server.
-    pub fn sync(&mut self, locals: &BTreeMap<String, ConnectedEndpoint>, table: &Table) {
+    pub fn sync(
+        &mut self,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
+        table: &Table,
+        assignments: &Assignments,
+    ) {
         let mut desired: BTreeMap<u32, &ConnectedEndpoint> = BTreeMap::new();
         for local in locals.values() {
             let chosen = desired.entry(local.container).or_insert(local);
@@ -97,10 +104,11 @@ impl Resolvers {
         for (number, local) in desired {
             let resolver = self.by_container.entry(number).or_insert_with(|| {
                 let client = watch::Sender::new(local.address.into());
+                let kind = Redirect::of(local, assignments);
                 let task = self
                     .shared
                     .clone()
-                    .run(number, local.namespace.clone(), client.subscribe());
+                    .run(number, local.namespace.clone(), kind, client.subscribe());
                 Resolver {
                     client,
                     _task: AbortOnDropHandle::new(tokio::spawn(task)),
@@ -127,11 +135,17 @@ impl Resolvers {
 }
 
 impl Shared {
-    async fn run(self: Arc<Self>, number: u32, namespace: PathBuf, client: watch::Receiver<IpAddr>) {
+    async fn run(
+        self: Arc<Self>,
+        number: u32,
+        namespace: PathBuf,
+        kind: Redirect,
+        client: watch::Receiver<IpAddr>,
+    ) {
         let mut backoff = RETRY_BACKOFF;
         loop {
             wait_for_namespace(&namespace).await;
-            let Err(error) = self.serve(number, &namespace, client.clone()).await else {
+            let Err(error) = self.serve(number, &namespace, kind, client.clone()).await else {
                 return;
             };
             sleep(backoff.next(rand::random())).await;
@@ -149,6 +163,7 @@ impl Shared {
         &self,
         number: u32,
         namespace: &Path,
+        kind: Redirect,
         client: watch::Receiver<IpAddr>,
     ) -> Result<(), SandboxError> {
         let sockets = container_sockets::bind(namespace)?;
@@ -158,7 +173,7 @@ impl Shared {
         };
         let redirect = async {
             let _permit = self.redirects.acquire().await;
-            container_sockets::redirect(namespace).await?;
+            container_sockets::redirect(namespace, kind).await?;
             self.set_status(number, Status::Ready);
             Ok(())
         };

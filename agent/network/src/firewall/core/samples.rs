@@ -18,9 +18,10 @@ use crate::access::core::deny_list::{self, DenyTable, InstalledTable};
 use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, PortRecord};
-use crate::dns::core::{rate_limit, redirect};
+use crate::dns::core::rate_limit;
+use crate::dns::core::redirect::{Redirect, dns_redirect_script};
 use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
-use crate::firewall::core::{confined_host_ports, docker_user, notrack};
+use crate::firewall::core::{confined_host_ports, docker_user};
 use crate::host_ports::core::ipv6::{self as host_ports_ipv6, Ipv6Forward};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
@@ -42,8 +43,8 @@ pub fn scripts() -> [String; 7] {
     [
         host_script(),
         rate_limit::script(&BTreeSet::from(outside)),
-        redirect::dns_redirect_script(),
-        notrack::NOTRACK_SCRIPT.to_string(),
+        dns_redirect_script(Redirect::Nat),
+        dns_redirect_script(Redirect::Stateless),
         port_forwarding_script(),
         deny_script(),
         docker_user_script(),
@@ -280,6 +281,8 @@ mod tests {
                 _ => None,
             });
         let sets = words.iter().filter_map(|word| word.strip_prefix('@'));
+        // `@th,OFFSET,LENGTH` is a field of the packet.
+        let sets = sets.filter(|name| !name.starts_with("th,"));
         let names: BTreeSet<&str> = named.chain(sets).collect();
         assert!(names.len() > 15, "{names:?}");
         let others: Vec<_> = names.iter().filter(|name| !name.starts_with("skep")).collect();

@@ -324,7 +324,7 @@ async fn run(
     execute(tool, operation, command).await
 }
 
-async fn execute(
+pub(super) async fn execute(
     tool: &'static str,
     operation: &'static str,
     mut command: Command,

@@ -1,7 +1,6 @@
-//! Checks and removes the nftables table `skep`, and turns off connection tracking in containers.
+//! Checks and removes the nftables table `skep`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use skep_model::api::advice::Advice;
 
@@ -10,7 +9,6 @@ use crate::access::core::{confined_bridges, deny_list};
 use crate::core::nft_syntax::delete_table;
 use crate::core::problems::{Problem, Problems};
 use crate::dns::core::rate_limit;
-use crate::firewall::core::notrack::NOTRACK_SCRIPT;
 use crate::firewall::core::ruleset::TABLE;
 use crate::firewall::core::{docker_user, nft_bans, samples};
 use crate::io::tool_error::ToolError;
@@ -95,15 +93,6 @@ pub async fn remove() -> Result<(), ToolError> {
         script += &confined_bridges::script(&BTreeSet::new());
     }
     nft::apply("remove table skep", &script).await
-}
-
-/// Turns off connection tracking inside the container whose network namespace is at the path `namespace`.
-///
-/// # Errors
-/// When the namespace is gone, nft is missing, or nft refuses the script.
-pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
-    let operation = "leave a container untracked";
-    nft::apply_inside(Path::new(namespace), operation, NOTRACK_SCRIPT).await
 }
 
 /// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.

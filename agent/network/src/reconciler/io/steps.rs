@@ -348,7 +348,9 @@ impl NetworkReconciler {
         own_addresses::exclude(&mut table, backends.assignments, local, gwbridge);
         let table = Arc::new(table);
         self.sinks.dns.send_replace(table.clone());
-        self.features.resolvers.sync(backends.locals, &table);
+        self.features
+            .resolvers
+            .sync(backends.locals, &table, backends.assignments);
     }
 
     fn gateway(&mut self, run: &StepRun) {

@@ -1,6 +1,5 @@
 //! Starts a task's container once its ports' rules and its volumes are ready, and waits until the task
-//! listens on its ports. Decides which start errors fail the task. Also turns off connection tracking in the
-//! container.
+//! listens on its ports. Decides which start errors fail the task.
 
 use std::time::Duration;
 
@@ -8,7 +7,6 @@ use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
 use skep_model::{Protocol, TaskAssignment, TaskId, TaskState};
 use skep_network::access::core::allow_lists::has_restricted_host_ports;
-use skep_network::firewall::io::nftables;
 use skep_orchestrator::network::dynamic_ports::is_dynamic;
 use skep_volume::identity::prepare::blocking_restore;
 
@@ -54,10 +52,7 @@ impl Worker {
         let started = self.engine.start(&container_id).await;
         drop((permit, call));
         match started {
-            Ok(()) => {
-                self.disable_conntrack(task_id, &container_id).await;
-                Outcome::Inspect(container_id)
-            }
+            Ok(()) => Outcome::Inspect(container_id),
             // The Engine also responds with 404 if one of the container's networks is gone.
             Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
                 Outcome::Inspect(container_id)
@@ -155,31 +150,6 @@ impl Worker {
         matches!(self.engine.container(container_id).await, Ok(None))
     }
 
-    /// Disables connection tracking in the task's container. A failure only costs performance.
-    async fn disable_conntrack(&self, task_id: &TaskId, container_id: &str) {
-        if !self
-            .channels
-            .desired
-            .borrow()
-            .task(task_id)
-            .is_some_and(can_skip_conntrack)
-        {
-            return;
-        }
-        let failed = match self.engine.sandbox(container_id).await {
-            Ok(Some(sandbox)) => nftables::disable_conntrack(&sandbox)
-                .await
-                .err()
-                .map(|error| chain(&error)),
-            // The container has already exited.
-            Ok(None) => None,
-            Err(error) => Some(chain(&error)),
-        };
-        if let Some(error) = failed {
-            tracing::info!(task = %task_id, error, "cannot turn off connection tracking");
-        }
-    }
-
     pub(super) async fn await_listening(&self, task_id: &TaskId, pid: i64) -> Outcome {
         let task = self.channels.desired.borrow().task(task_id).cloned();
         let published = task.iter().flat_map(|t| &t.ports);
@@ -213,10 +183,4 @@ impl Worker {
         }
         Outcome::Listening
     }
-}
-
-/// Whether connection tracking can be turned off in the container. It can if the container is only on overlay
-/// networks, and lacks `NET_ADMIN`, which it would need for its own firewall rules.
-fn can_skip_conntrack(task: &TaskAssignment) -> bool {
-    !task.networks.is_empty() && !task.has_node_local_network() && !task.spec.container.has_net_admin()
 }
