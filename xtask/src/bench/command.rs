@@ -4,7 +4,6 @@
 use anyhow::Result;
 use clap::Subcommand;
 
-use super::agent::Agent;
 use super::{control, data, failover, gateway, net, scale, small};
 
 #[derive(Subcommand)]
@@ -24,7 +23,7 @@ pub enum Benchmark {
     /// nodes.
     Scale(scale::Options),
     /// Compares the memory and idle CPU time of 12 real nodes with 30 stacks with Docker Swarm mode.
-    Small(Agent),
+    Small(small::Options),
 }
 
 impl Benchmark {
@@ -35,7 +34,7 @@ impl Benchmark {
             Self::Gateway(options) => gateway::run(options),
             Self::Net(options) => net::run(options),
             Self::Scale(options) => scale::run(options),
-            Self::Small(agent) => small::run(agent),
+            Self::Small(options) => small::run(options),
             Self::Data(options) => data::run(options),
         }
     }

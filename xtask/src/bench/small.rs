@@ -11,11 +11,22 @@ use skep_tests::{Cluster, Node, swarm};
 
 use super::agent::Agent;
 use super::report::{Report, table};
-use super::usage;
+use super::usage::{self, Activity};
 use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// The key and the title of each figure. The agent's CPU time includes its probes and the programs that it
+/// starts, such as `iptables`.
+const COLUMNS: [(&str, &str); 7] = [
+    ("dockerd_mib", "dockerd (MiB)"),
+    ("agent_mib", "agent (MiB)"),
+    ("dockerd_percent", "dockerd (% of a core)"),
+    ("agent_percent", "agent (% of a core)"),
+    ("agent_probes_percent", "its probes (%)"),
+    ("agent_children_percent", "its children (%)"),
+    ("agent_wakeups", "its wake-ups a second"),
+];
 
 struct Size {
     nodes: usize,
@@ -34,6 +45,12 @@ const FULL: Size = Size {
     settle: Duration::from_secs(10),
     idle: Duration::from_secs(60),
 };
+/// The number of nodes decides most of the idle work, so only the stacks and the time are reduced.
+const QUICK: Size = Size {
+    stacks: 6,
+    idle: Duration::from_secs(30),
+    ..FULL
+};
 const SMOKE: Size = Size {
     nodes: 2,
     managers: 1,
@@ -42,16 +59,34 @@ const SMOKE: Size = Size {
     idle: Duration::from_millis(100),
 };
 
+/// What to measure.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    agent: Agent,
+    /// Measures only Skep, with 6 stacks and for 30 seconds. This is enough to compare two builds.
+    #[arg(long)]
+    quick: bool,
+}
+
 /// Measures, prints a table, and writes target/bench/small.json.
-pub fn run(agent: &Agent) -> Result<()> {
+pub fn run(options: &Options) -> Result<()> {
+    let agent = &options.agent;
     require_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     let binary = agent.binary()?;
-    let size = if agent.smoke { &SMOKE } else { &FULL };
+    let size = match (agent.smoke, options.quick) {
+        (true, _) => &SMOKE,
+        (false, true) => &QUICK,
+        (false, false) => &FULL,
+    };
     let nodes = || Cluster::builder("small").nodes(size.nodes);
-    let mut rows = step::timed("Docker Swarm", || {
-        measure("Docker Swarm", &nodes().without_agent().build()?, size)
-    })?;
+    let mut rows = Vec::new();
+    if !options.quick {
+        rows.extend(step::timed("Docker Swarm", || {
+            measure("Docker Swarm", &nodes().without_agent().build()?, size)
+        })?);
+    }
     rows.extend(step::timed("Skep", || {
         measure("Skep", &nodes().agent(binary).build()?, size)
     })?);
@@ -60,13 +95,13 @@ pub fn run(agent: &Agent) -> Result<()> {
         let number = |key: &str| {
             row[key]
                 .as_f64()
-                .map_or("-".to_string(), |number| format!("{number:.1}"))
+                .map_or("-".to_string(), |number| format!("{number:.2}"))
         };
-        let numbers = ["dockerd_mib", "agent_mib", "dockerd_percent", "agent_percent"].map(number);
+        let numbers = COLUMNS.map(|(key, _)| number(key));
         format!("{}|{}|{}", text("side"), text("role"), numbers.join("|"))
     });
-    let head = "swarm|node|dockerd (MiB)|agent (MiB)|dockerd (% of a core)|agent (% of a core)";
-    Report::new("small", &json!(rows), vec![table(head, lines)]).show(agent)
+    let head = format!("swarm|node|{}", COLUMNS.map(|(_, title)| title).join("|"));
+    Report::new("small", &json!(rows), vec![table(&head, lines)]).show(agent)
 }
 
 /// Each stack is an overlay network and a service with two tasks.
@@ -110,14 +145,22 @@ fn measure(side: &str, cluster: &Cluster, size: &Size) -> Result<Vec<Value>> {
     for (row, (_, node)) in watched.iter().enumerate() {
         let agent = node.agent().ok().map(|agent| ("agent", agent));
         for (program, process) in agent.into_iter().chain([("dockerd", node.dockerd()?)]) {
-            processes.push((row, program, usage::cpu_s(process)?, process));
+            processes.push((row, program, Activity::read(process)?, process));
         }
     }
     let start = Instant::now();
     sleep(size.idle);
     for (row, program, before, process) in processes {
-        let percent = 100.0 * (usage::cpu_s(process)? - before) / start.elapsed().as_secs_f64();
-        rows[row][format!("{program}_percent")] = percent.into();
+        let used = Activity::read(process)?.since(&before);
+        let amounts = [
+            ("percent", 100.0 * used.cpu_s),
+            ("probes_percent", 100.0 * used.probes_s),
+            ("children_percent", 100.0 * used.children_s),
+            ("wakeups", used.wakeups),
+        ];
+        for (key, amount) in amounts {
+            rows[row][format!("{program}_{key}")] = (amount / start.elapsed().as_secs_f64()).into();
+        }
         // The RSS, not the PSS: on a real host, no other node shares the pages of the program.
         rows[row][format!("{program}_mib")] = (usage::memory_kib(process, "Rss")? / 1024.0).into();
     }
