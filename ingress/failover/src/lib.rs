@@ -30,3 +30,10 @@ pub use self::core::path_fault::{PathFault, Silence};
 pub use self::core::probe_spec::{Lease, Peer, ProbeSpec};
 pub use io::callbacks::Sink;
 pub use io::probe_handle::{DEFAULT_PORT, Probe, ProbeConfig, ProbeError, start};
+
+/// The datagrams and who sends them, for the light nodes of `cargo xtask bench scale`.
+pub mod protocol {
+    pub use crate::core::detector::INTERVAL;
+    pub use crate::core::detector::observers::observers;
+    pub use crate::core::message::{Envelope, MAX_LEN, Message, Part};
+}

@@ -21,9 +21,6 @@ use crate::nodes::REQUESTED_AT_LABEL;
 pub const ENGINE: &str = "engine.sock";
 pub const SERVICES_PER_STACK: usize = 3;
 pub const REPLICAS: usize = 10;
-/// This many stacks publish a port through the routing mesh. Every node receives all tasks behind these
-/// ports.
-const PUBLISHED_STACKS: usize = 10;
 
 #[derive(Clone)]
 pub struct Api(pub PathBuf);
@@ -52,19 +49,27 @@ impl Api {
         Ok(body)
     }
 
-    async fn json(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
+    pub async fn json(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
         Ok(serde_json::from_slice(&self.call(method, path, body).await?)?)
     }
 
-    /// Creates an overlay network and the services on it. Returns the ids of the services.
-    pub async fn deploy(&self, stack: usize) -> Result<Vec<String>> {
+    /// Creates an overlay network and the services on it. The first service may publish a port, and may
+    /// also join the network `shared`. Returns the ids of the services.
+    pub async fn deploy(
+        &self,
+        stack: usize,
+        is_published: bool,
+        shared: Option<&str>,
+    ) -> Result<Vec<String>> {
         let labels = json!({"com.docker.stack.namespace": format!("stack{stack}")});
         let network = json!({"Name": format!("stack{stack}_default"), "Driver": "overlay", "Labels": labels});
         let network = self.json("POST", "/networks/create", &network).await?;
         let mut ids = Vec::new();
         for number in 0..SERVICES_PER_STACK {
-            let ports = (stack < PUBLISHED_STACKS && number == 0)
+            let ports = (is_published && number == 0)
                 .then(|| json!([{"TargetPort": 80, "PublishedPort": 8000 + stack}]));
+            let mut networks = vec![json!({"Target": network["Id"], "Aliases": [format!("app{number}")]})];
+            networks.extend(shared.filter(|_| number == 0).map(|name| json!({"Target": name})));
             let spec = json!({
                 "Name": format!("stack{stack}_app{number}"),
                 "Labels": labels,
@@ -78,18 +83,38 @@ impl Api {
                         "Labels": {REQUESTED_AT_LABEL: Clock::default().now().to_string()},
                     },
                     "Resources": {"Reservations": {"NanoCPUs": 100_000_000, "MemoryBytes": 128 << 20}},
-                    "Networks": [{"Target": network["Id"], "Aliases": [format!("app{number}")]}],
+                    "Networks": networks,
                 },
             });
-            let created = self.json("POST", "/services/create", &spec).await?;
-            ids.push(
-                created["ID"]
-                    .as_str()
-                    .context("the service has no id")?
-                    .to_string(),
-            );
+            ids.push(self.create_service(&spec).await?);
         }
         Ok(ids)
+    }
+
+    /// Creates a service with one task on the network `shared`, with an image that a real node has. Returns
+    /// its id.
+    pub async fn create_single(&self, name: &str, constraint: &str, port: Option<u16>) -> Result<String> {
+        let ports = port.map(|port| json!([{"TargetPort": 80, "PublishedPort": port}]));
+        let spec = json!({
+            "Name": name,
+            "Mode": {"Replicated": {"Replicas": 1}},
+            "UpdateConfig": {"Parallelism": 0},
+            "EndpointSpec": {"Ports": ports},
+            "TaskTemplate": {
+                "ContainerSpec": {"Image": "skep-test"},
+                "Placement": {"Constraints": [constraint]},
+                "Networks": [{"Target": "shared"}],
+            },
+        });
+        self.create_service(&spec).await
+    }
+
+    async fn create_service(&self, spec: &Value) -> Result<String> {
+        let created = self.json("POST", "/services/create", spec).await?;
+        Ok(created["ID"]
+            .as_str()
+            .context("the service has no id")?
+            .to_string())
     }
 
     /// Changes a label of the service's containers, which replaces all its tasks.

@@ -12,6 +12,7 @@
 //! | [`nodes`] | a process with many light nodes |
 //! | [`api`], [`usage`] | the client of the Docker API; what a process and the disk cost |
 //! | [`swarm`], [`measure`] | the whole swarm, and the phases of a run |
+//! | [`real_node`], [`probes`] | a run with one real node, whose arguments are `real-node` and its load |
 
 mod api;
 mod child;
@@ -19,6 +20,8 @@ mod daemon;
 mod manager;
 mod measure;
 mod nodes;
+mod probes;
+mod real_node;
 mod swarm;
 mod usage;
 
@@ -40,12 +43,19 @@ fn main() -> Result<()> {
     let argument = std::env::args().nth(1);
     let argument = argument.context("this program is started by `cargo xtask bench scale`")?;
     // Before the runtime counts its cores.
-    child::pin(std::env::args().skip(2))?;
+    if argument != real_node::ROLE {
+        child::pin(std::env::args().skip(2))?;
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         match argument.as_str() {
             manager::ROLE => manager::run().await,
             nodes::ROLE => nodes::run().await,
+            real_node::ROLE => {
+                let load = std::env::args().nth(2).context("the load is missing")?;
+                println!("{:#}", real_node::run(&serde_json::from_str(&load)?).await?);
+                Ok(())
+            }
             load => {
                 println!("{:#}", measure::run(&serde_json::from_str(load)?).await?);
                 Ok(())

@@ -2,7 +2,7 @@
 //! all as in the agent. The process also makes the certificates of the light nodes, and counts what its state
 //! holds.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,16 +23,17 @@ use tokio_util::sync::CancellationToken;
 use crate::child::Parent;
 use crate::daemon::ManagerOnlyDaemon;
 use crate::nodes::{NodeCredentials, node_status};
+use crate::probes::Members;
 
 pub const ROLE: &str = "manager";
 pub const SOCKET: &str = "api.sock";
-const LOOPBACK: &str = "127.0.0.1";
 
 /// The first request, whose response is an [`Invitation`]. Without an invitation, the manager creates a new
 /// swarm.
 #[derive(Serialize, Deserialize)]
 pub struct Start {
     pub dir: PathBuf,
+    pub host: Ipv4Addr,
     pub invitation: Option<Invitation>,
 }
 
@@ -48,6 +49,8 @@ pub enum ControlRequest {
     Enroll(u32),
     /// The response is a [`StateCounts`].
     Count,
+    /// The response is a [`Members`].
+    Members,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,8 +72,8 @@ pub async fn run() -> Result<()> {
     let running = begin(&start).await?;
     let cluster = state(&running).cluster.clone();
     let cluster = cluster.context("the manager has no state")?;
-    serve_api(&start.dir, &running)?;
-    tokio::spawn(stay_ready(&running));
+    serve_api(&start.dir, start.host, &running)?;
+    tokio::spawn(stay_ready(start.host, &running));
     parent.respond(&Invitation {
         address: running.advertise.clone(),
         token: cluster.manager_token.clone(),
@@ -78,6 +81,7 @@ pub async fn run() -> Result<()> {
     while let Some(question) = parent.next_request().await? {
         match question {
             ControlRequest::Count => parent.respond(&count(&running))?,
+            ControlRequest::Members => parent.respond(&members(&running)?)?,
             ControlRequest::Enroll(count) => {
                 let enrolled = stream::iter(0..count).map(|number| enroll(&running, &cluster, number));
                 parent.respond(
@@ -97,7 +101,7 @@ fn state(running: &RunningManager) -> Arc<ClusterState> {
 }
 
 async fn begin(start: &Start) -> Result<RunningManager> {
-    let listen: SocketAddr = std::net::TcpListener::bind((LOOPBACK, 0))?.local_addr()?;
+    let listen: SocketAddr = std::net::TcpListener::bind((start.host, 0))?.local_addr()?;
     let state_dir = start.dir.join("state");
     let advertise = listen.to_string();
     std::fs::create_dir_all(&state_dir)?;
@@ -107,7 +111,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
             default_address_pools: Vec::new(),
             subnet_size: 0,
             data_path_port: 0,
-            address: LOOPBACK.to_string(),
+            address: start.host.to_string(),
             data_path_address: String::new(),
             description: NodeDescription::default(),
             availability: Availability::Drain,
@@ -117,7 +121,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
         return Ok(init(&state_dir, listen, &advertise, params).await?.0);
     };
     let params = JoinParams {
-        address: LOOPBACK.to_string(),
+        address: start.host.to_string(),
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Drain,
@@ -134,12 +138,12 @@ async fn begin(start: &Start) -> Result<RunningManager> {
     }
 }
 
-fn serve_api(dir: &Path, running: &RunningManager) -> Result<()> {
+fn serve_api(dir: &Path, host: Ipv4Addr, running: &RunningManager) -> Result<()> {
     let daemon = ManagerOnlyDaemon {
         member: Member {
             node_id: running.identity.node_id.clone(),
             cluster_id: running.identity.cluster_id.clone(),
-            address: LOOPBACK.to_string(),
+            address: host.to_string(),
             managers: Vec::new(),
         },
         manager: Arc::new(running.manager.clone()),
@@ -156,7 +160,7 @@ fn serve_api(dir: &Path, running: &RunningManager) -> Result<()> {
 }
 
 /// A manager is a node too, and needs a session to count as ready.
-fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
+fn stay_ready(host: Ipv4Addr, running: &RunningManager) -> impl Future<Output = ()> + use<> {
     let managers = Managers::from(vec![running.advertise.clone()]);
     let credentials = Credentials {
         identity: watch::channel(running.identity.clone()).1,
@@ -165,7 +169,7 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
         clock: Clock::default(),
     };
     let hello = NodeStatus {
-        address: LOOPBACK.to_string(),
+        address: host.to_string(),
         newest_level: feature_level::LATEST,
         ..NodeStatus::default()
     };
@@ -221,6 +225,19 @@ async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Res
         key_pem,
         root_pem: authority.root_pem,
     })
+}
+
+fn members(running: &RunningManager) -> Result<Members> {
+    let state = state(running);
+    let cluster = state.cluster.as_ref().context("the manager has no state")?;
+    let mut members = Members {
+        key: cluster.probe_key.as_slice().try_into()?,
+        addresses: Default::default(),
+    };
+    for node in state.nodes.values() {
+        members.addresses.insert(node.index, node.address.parse()?);
+    }
+    Ok(members)
 }
 
 fn count(running: &RunningManager) -> StateCounts {

@@ -1,6 +1,7 @@
 //! The phases of one run: the nodes connect, the stacks are deployed, nothing happens, services are updated,
 //! and the leader dies.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,9 @@ use crate::usage::{fsync_ms, percentiles};
 
 /// How many stacks are deployed at a time.
 const DEPLOYERS: usize = 32;
+/// This many stacks publish a port through the routing mesh. Every node receives all tasks behind these
+/// ports.
+const PUBLISHED_STACKS: usize = 10;
 /// The max number of updates in flight.
 const UPDATERS: usize = 256;
 /// The pause between two requests for a list.
@@ -43,7 +47,7 @@ pub async fn run(load: &Load) -> Result<Value> {
     let dir = tempfile::tempdir_in(&load.dir)?;
     let tasks = load.nodes as usize * SERVICES_PER_STACK * REPLICAS;
     let mut metrics = json!({"nodes": load.nodes, "tasks": tasks, "fsync_ms": fsync_ms(dir.path())?});
-    let mut swarm = Swarm::start(dir.path(), load.is_pinned).await?;
+    let mut swarm = Swarm::start(dir.path(), Ipv4Addr::LOCALHOST, load.is_pinned).await?;
     metrics["cores"] = json!({"managers": swarm.cores[0], "nodes": swarm.cores[1]});
     // The metrics of the finished phases help to diagnose a failure.
     if let Err(error) = phases(&mut swarm, load, tasks, &mut metrics).await {
@@ -60,7 +64,8 @@ async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, metrics: &mut Valu
     let leader = swarm.leader().await?;
     let api = swarm.managers[leader].api.clone();
     let phase = swarm.begin("the stacks are deployed")?;
-    let stacks = stream::iter(0..load.nodes as usize).map(|stack| api.deploy(stack));
+    let stacks =
+        stream::iter(0..load.nodes as usize).map(|stack| api.deploy(stack, stack < PUBLISHED_STACKS, None));
     let services: Vec<String> = stacks.buffer_unordered(DEPLOYERS).try_concat().await?;
     swarm.until_settled(tasks).await?;
     metrics["deploy"] = swarm.end(phase).await?;

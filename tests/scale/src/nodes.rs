@@ -82,8 +82,7 @@ pub async fn run() -> Result<()> {
     }
 }
 
-/// Returns the status of the node with this number. Nothing is ever sent to its address, which is reserved
-/// for benchmarks (RFC 2544).
+/// Returns the status of the node with this number. Its address is reserved for benchmarks (RFC 2544).
 pub fn node_status(number: u32) -> NodeStatus {
     let address = Ipv4Addr::from(u32::from(Ipv4Addr::new(198, 18, 0, 1)) + number).to_string();
     let description = NodeDescription {
@@ -91,7 +90,7 @@ pub fn node_status(number: u32) -> NodeStatus {
         nano_cpus: 16_000_000_000,
         memory: 64 << 30,
         engine_version: "28.5.1".to_string(),
-        mtu: 1500,
+        // The MTU stays 0, which tells a real node not to test its VXLAN path to this node.
         local_networks: vec!["198.18.0.0/15".to_string(), "172.17.0.0/16".to_string()],
         ..NodeDescription::default()
     };

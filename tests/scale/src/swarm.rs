@@ -1,6 +1,7 @@
 //! The processes of one run: three managers, and the processes with the nodes. Chooses their cores, and adds
 //! up what they use.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Manager {
     pub process: Child,
     pub api: Api,
-    address: String,
+    pub address: String,
 }
 
 pub struct Swarm {
@@ -42,8 +43,8 @@ pub struct Phase {
 }
 
 impl Swarm {
-    /// Starts the managers. If `is_pinned`, managers and nodes get half of the cores each.
-    pub async fn start(dir: &Path, is_pinned: bool) -> Result<Swarm> {
+    /// Starts the managers on `host`. If `is_pinned`, managers and nodes get half of the cores each.
+    pub async fn start(dir: &Path, host: Ipv4Addr, is_pinned: bool) -> Result<Swarm> {
         let all = cores()?;
         let (low, high) = all.split_at(all.len() / 2);
         let cores = match is_pinned && !low.is_empty() {
@@ -58,7 +59,13 @@ impl Swarm {
             serve_engine(&dir)?;
             let api = Api(dir.join(manager::SOCKET));
             let mut process = Child::start(manager::ROLE, &cores[0])?;
-            let own: Invitation = process.request(&manager::Start { dir, invitation }).await?;
+            let own: Invitation = process
+                .request(&manager::Start {
+                    dir,
+                    host,
+                    invitation,
+                })
+                .await?;
             managers.push(Manager {
                 process,
                 api,

@@ -3,9 +3,11 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 /// `USER_HZ`, which is the same on all architectures that Skep runs on.
@@ -42,6 +44,17 @@ impl Usage {
             peak_memory_mib: field(&status, "VmHWM:")? / 1024.0,
         })
     }
+}
+
+/// The CPU time of a process and its exited children. The process's own time comes from its clock, because
+/// ticks are too coarse for single changes.
+pub fn cpu_with_children_s(pid: u32) -> Result<f64> {
+    let own = clock_getcpuclockid(Pid::from_raw(i32::try_from(pid)?))?.now()?;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let fields = stat.rsplit(')').next().unwrap_or("").split_whitespace();
+    // cutime and cstime
+    let ticks = fields.skip(13).take(2).map(str::parse::<f64>);
+    Ok(Duration::from(own).as_secs_f64() + ticks.sum::<Result<f64, _>>()? / TICKS_PER_SECOND)
 }
 
 fn field(text: &str, name: &str) -> Result<f64> {

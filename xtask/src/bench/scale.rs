@@ -2,6 +2,8 @@
 //! program in `tests/scale` takes the measurements. This file runs that program once for each size, and
 //! prints the results beside their goals. See `docs/contributing/scale.md`.
 
+mod real_node;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,6 +11,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::agent::Agent;
 use super::goal::{self, Bound};
 use super::report::{Report, table};
 use super::statistics::Median;
@@ -44,9 +47,11 @@ pub struct Options {
     /// Runs this build of `skep-scale` instead of a release build of these sources.
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Only checks that the benchmark works, at the smallest size and with a debug build.
-    #[arg(long)]
-    smoke: bool,
+    /// Measures one real node among 10 and among 1,000 light nodes, instead of the managers. Needs root.
+    #[arg(long, conflicts_with_all = ["nodes", "seconds", "rate", "unpinned"])]
+    real_node: bool,
+    #[command(flatten)]
+    agent: Agent,
 }
 
 /// One row of the table: a value from a run's results, optionally divided by a second value. Values are
@@ -130,38 +135,39 @@ pub fn run(options: &Options) -> Result<()> {
     let program = options
         .program
         .clone()
-        .map_or_else(|| build_agent::tool(PROGRAM, !options.smoke), Ok)?;
-    let mut runs = Vec::new();
-    let result = options.nodes.iter().try_for_each(|nodes| {
-        println!("{nodes} nodes");
-        measure(&program, options, *nodes).map(|run| runs.push(run))
-    });
-    Report::new("scale", &json!(runs), vec![format_table(&runs)]).print(options.smoke)?;
-    result
-}
-
-fn measure(program: &Path, options: &Options, nodes: u32) -> Result<Value> {
+        .map_or_else(|| build_agent::tool(PROGRAM, options.agent.is_release()), Ok)?;
     // Not /tmp, which may be in memory, where an fsync costs nothing.
     let dir = skep_tests::target_dir().join("tmp");
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    if options.real_node {
+        return real_node::run(&options.agent, &program, &dir, run_program);
+    }
+    let mut runs = Vec::new();
+    let result = options.nodes.iter().try_for_each(|nodes| {
+        println!("{nodes} nodes");
+        measure(&program, &dir, options, *nodes).map(|run| runs.push(run))
+    });
+    Report::new("scale", &json!(runs), vec![format_table(&runs)]).print(options.agent.smoke)?;
+    result
+}
+
+fn measure(program: &Path, dir: &Path, options: &Options, nodes: u32) -> Result<Value> {
     let load = json!({
         "nodes": nodes,
-        "idle_s": if options.smoke { 0 } else { 10 },
+        "idle_s": if options.agent.smoke { 0 } else { 10 },
         "updates_per_s": options.rate,
         "updates_s": options.seconds,
-        "is_pinned": !options.unpinned && !options.smoke,
+        "is_pinned": !options.unpinned && !options.agent.smoke,
         "dir": dir,
     });
-    let output = Command::new(program)
-        .arg(load.to_string())
-        .stderr(Stdio::inherit())
-        .output();
-    let output = output.with_context(|| format!("run {}", program.display()))?;
-    ensure!(
-        output.status.success(),
-        "the run with {nodes} nodes failed: {}",
-        output.status
-    );
+    run_program(Command::new(program).arg(load.to_string()))
+        .with_context(|| format!("the run with {nodes} nodes"))
+}
+
+fn run_program(command: &mut Command) -> Result<Value> {
+    let output = command.stderr(Stdio::inherit()).output();
+    let output = output.with_context(|| format!("run {}", command.get_program().display()))?;
+    ensure!(output.status.success(), "{PROGRAM} failed: {}", output.status);
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 

@@ -28,6 +28,7 @@ pub fn commands(agent: &Path, selection: Selection) -> Result<Vec<(String, Comma
             .get_subcommands()
             .map(|bench| format!("bench {}", bench.get_name())),
     );
+    names.push("bench scale --real-node".into());
     names.retain(|name| match selection {
         Selection::All => true,
         Selection::Slow => !GATE.contains(&name.as_str()),
