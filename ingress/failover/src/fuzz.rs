@@ -155,7 +155,7 @@ fn run(parts: &[u8]) {
                 message = with_parts(&key, &message, parts).unwrap_or(message);
             }
             let receiver = message.envelope.receiver as usize - 1;
-            nodes[receiver].receive(&message, now, &mut Host);
+            nodes[receiver].receive(&message, now, now, &mut Host);
         }
         nodes[..2].iter().for_each(check_honest);
     }

@@ -152,6 +152,7 @@ impl Probes {
                 ack_boot: peer.latest.map_or(0, |(latest, _)| latest.boot),
                 ack_sequence: peer.latest.map_or(0, |(latest, _)| latest.sequence),
                 hold_us: u32::try_from(hold.as_micros()).unwrap_or(u32::MAX),
+                is_urgent: false,
             },
             parts: vec![Part::Suspected(Vec::new())],
         };

@@ -37,6 +37,8 @@ const REPORT_TTL: Duration = Duration::from_millis(2500);
 /// A path fault is reported when no packets have passed between two nodes for this long. The timeout allows
 /// for several lost datagrams.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the vote is repeated at once, while it changes marks. The next poll may be a round away.
+const MAX_VOTES: usize = 16;
 
 /// One node's view of which peers are alive.
 #[derive(Debug)]
@@ -177,6 +179,7 @@ impl FailureDetector {
             ack_boot: peer.latest.map_or(0, |latest| latest.boot),
             ack_sequence: peer.latest.map_or(0, |latest| latest.sequence),
             hold_us: u32::try_from(hold.as_micros()).unwrap_or(u32::MAX),
+            is_urgent: false,
         })
     }
 
@@ -191,8 +194,9 @@ impl FailureDetector {
     }
 
     /// Handles the envelope of an authenticated datagram. Returns whether the datagram is fresh: it is not a
-    /// duplicate, and acknowledges a recent datagram from this node.
-    pub fn receive(&mut self, envelope: &Envelope, now: Duration) -> bool {
+    /// duplicate, and acknowledges a recent datagram from this node. The peer's deadline counts from
+    /// `arrived`, so it does not depend on when the datagram is read.
+    pub fn receive(&mut self, envelope: &Envelope, arrived: Duration, now: Duration) -> bool {
         self.detect_starvation(now);
         if envelope.receiver != self.self_index || envelope.boot == 0 {
             return false;
@@ -217,7 +221,7 @@ impl FailureDetector {
         peer.latest = Some(Latest {
             boot: envelope.boot,
             sequence: envelope.sequence,
-            arrived: now,
+            arrived,
         });
         if restarted {
             peer.responsive_since = None;
@@ -232,9 +236,9 @@ impl FailureDetector {
         if envelope.ack_sequence > peer.acknowledged && is_recent {
             peer.acknowledged = envelope.ack_sequence;
             self.dirty |= peer.suspected || !peer.alive;
-            peer.handle_ack(now);
+            peer.handle_ack(arrived);
             let hold = Duration::from_micros(u64::from(envelope.hold_us));
-            peer.rtt = Some(now.saturating_sub(sent_at).saturating_sub(hold));
+            peer.rtt = Some(arrived.saturating_sub(sent_at).saturating_sub(hold));
         }
         true
     }
@@ -286,9 +290,14 @@ impl FailureDetector {
         // The vote visits every peer and observer, which is too costly for each datagram. Run it after
         // changes, and also periodically, because reports expire.
         if changed || self.dirty || now >= self.next_verdicts {
-            self.dirty = false;
             self.next_verdicts = now + INTERVAL;
-            self.mark(now);
+            for _ in 0..MAX_VOTES {
+                self.dirty = false;
+                self.mark(now);
+                if !self.dirty {
+                    break;
+                }
+            }
         }
         changed
     }
@@ -441,15 +450,17 @@ impl PeerState {
         self.has_baseline = false;
     }
 
-    fn handle_ack(&mut self, now: Duration) {
+    fn handle_ack(&mut self, arrived: Duration) {
+        // The clock may have been restarted while the datagram waited.
+        let seen = arrived.max(self.last_seen);
         if self.has_baseline {
-            self.timeout.record(now.saturating_sub(self.last_seen));
+            self.timeout.record(seen - self.last_seen);
         }
         self.has_baseline = true;
-        self.last_seen = now;
+        self.last_seen = seen;
         self.suspected = false;
         self.alive = true;
-        self.responsive_since.get_or_insert(now);
+        self.responsive_since.get_or_insert(seen);
     }
 }
 

@@ -4,8 +4,8 @@
 //! byte order.
 //!
 //! The header has these fields: magic and version (4 bytes), sender u32, receiver u32, boot u64, sequence
-//! u64, acknowledged boot u64, acknowledged sequence u64, hold time in microseconds u32. Each part has a kind
-//! (u8), a body length (u16) and a body. Every packet counts as a probe, whatever its parts.
+//! u64, acknowledged boot u64, acknowledged sequence u64, hold time in microseconds u32, flags u8. Each part
+//! has a kind (u8), a body length (u16) and a body. Every packet counts as a probe, whatever its parts.
 
 pub mod parts;
 
@@ -16,8 +16,11 @@ pub use parts::{Claim, ClaimResponse, Part, Tenure, Verdict};
 use parts::{Reader, Writer};
 
 /// "SKP" and the version of the format. A node ignores versions it does not know.
-const MAGIC: [u8; 4] = *b"SKP\x02";
-const HEAD_LEN: usize = 48;
+const MAGIC: [u8; 4] = *b"SKP\x03";
+/// The position of the flags, which the kernel reads to choose the receiving socket.
+pub const FLAGS_OFFSET: usize = 48;
+pub const URGENT_FLAG: u8 = 1;
+const HEAD_LEN: usize = FLAGS_OFFSET + 1;
 const TAG_LEN: usize = 32;
 /// The max length of a datagram. Every underlay carries this size without fragmentation.
 pub const MAX_LEN: usize = 1232;
@@ -41,6 +44,8 @@ pub struct Envelope {
     pub ack_sequence: u64,
     /// The time in microseconds from receiving the acknowledged datagram to sending this datagram.
     pub hold_us: u32,
+    /// Whether the datagram wakes the receiver. Other datagrams wait for the receiver's next round.
+    pub is_urgent: bool,
 }
 
 /// One datagram.
@@ -64,6 +69,7 @@ impl Message {
         writer.u64(envelope.ack_boot);
         writer.u64(envelope.ack_sequence);
         writer.u32(envelope.hold_us);
+        writer.bytes(&[if envelope.is_urgent { URGENT_FLAG } else { 0 }]);
         for part in &self.parts {
             let bytes = part.to_bytes();
             if writer.0.len() + bytes.len() + TAG_LEN <= MAX_LEN {
@@ -90,6 +96,7 @@ impl Message {
         if reader.take::<4>()? != MAGIC {
             return None;
         }
+        let flags = *body.get(FLAGS_OFFSET)?;
         let envelope = Envelope {
             sender: reader.u32()?,
             receiver: reader.u32()?,
@@ -98,7 +105,9 @@ impl Message {
             ack_boot: reader.u64()?,
             ack_sequence: reader.u64()?,
             hold_us: reader.u32()?,
+            is_urgent: flags & URGENT_FLAG != 0,
         };
+        let mut reader = Reader(body.get(HEAD_LEN..)?);
         let mut parts = Vec::new();
         while !reader.0.is_empty() {
             parts.extend(Part::read(&mut reader)?);

@@ -2,6 +2,9 @@
 //! Everything else is sent at regular intervals. `detector.rs` decides which nodes are dead, and `lease.rs`
 //! decides which node holds a floating IP.
 //!
+//! Only *urgent* datagrams wake their receiver: those with a change, those about leases, and those of a first
+//! contact. The others wait for the receiver's next round, so an idle node wakes once a round.
+//!
 //! This file combines all of a node's probe logic, with one clock and one outbox.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +15,7 @@ use super::ended_tasks::EndedTasks;
 use super::lease::{Context, Environment, Leases};
 use super::lease_status::LeaseStatus;
 use super::message::parts::MAX_NODES;
-use super::message::{MAX_PARTS_LEN, Message, Part};
+use super::message::{Envelope, MAX_PARTS_LEN, Message, Part};
 use super::path_fault::Silence;
 use super::probe_spec::ProbeSpec;
 
@@ -38,6 +41,16 @@ pub enum Event {
     Withdrawn,
 }
 
+/// What a peer gets with the next datagram. A datagram without parts still counts as a probe.
+#[derive(Debug, Default)]
+struct Outgoing {
+    lease_parts: Vec<Part>,
+    has_suspects: bool,
+    /// Whether to send this node's ended tasks and addresses, and its suspects too.
+    has_state: bool,
+    is_urgent: bool,
+}
+
 #[derive(Debug)]
 pub struct Node {
     detector: FailureDetector,
@@ -49,8 +62,8 @@ pub struct Node {
     next_round: Duration,
     next_broadcast: Duration,
     repeats: u8,
-    /// The parts to send, by receiver. A datagram without parts still counts as a probe.
-    outbox: BTreeMap<u32, Vec<Part>>,
+    /// What to send, by receiver.
+    outbox: BTreeMap<u32, Outgoing>,
     events: Vec<Event>,
 }
 
@@ -78,20 +91,24 @@ impl Node {
         self.leases.set(&spec.leases, now);
         self.repeats = REPEATS;
         self.next_round = now;
-        if self.ended_tasks.set(&spec.withdrawn) {
-            self.next_broadcast = now;
-        }
+        self.ended_tasks.set(&spec.withdrawn);
         if self.ended_tasks.retain(&peers) {
             self.events.push(Event::Withdrawn);
         }
     }
 
-    /// Handles an authenticated datagram.
-    pub fn receive(&mut self, message: &Message, now: Duration, environment: &mut dyn Environment) {
+    /// Handles an authenticated datagram, which the kernel has received at the time `arrived`.
+    pub fn receive(
+        &mut self,
+        message: &Message,
+        arrived: Duration,
+        now: Duration,
+        environment: &mut dyn Environment,
+    ) {
         let envelope = &message.envelope;
-        let is_fresh = self.detector.receive(envelope, now);
+        let is_fresh = self.detector.receive(envelope, arrived, now);
         if self.detector.needs_immediate_reply(envelope, now) {
-            self.outbox.entry(envelope.sender).or_default();
+            self.outbox.entry(envelope.sender).or_default().is_urgent = true;
         }
         if !is_fresh {
             return;
@@ -135,7 +152,7 @@ impl Node {
         }
         self.update_marks();
         for (to, part) in self.leases.take_outbox() {
-            self.outbox.entry(to).or_default().push(part);
+            self.outbox.entry(to).or_default().lease_parts.push(part);
         }
         self.send_due(suspects_changed, now);
     }
@@ -173,56 +190,72 @@ impl Node {
         if has_changes {
             self.repeats = REPEATS + 1;
         }
-        if !has_changes && now < self.next_round.min(self.next_broadcast) {
+        if !has_changes && now < self.next_round {
             return;
         }
-        let suspected = Part::Suspected(self.detector.suspected().into_iter().take(MAX_NODES).collect());
-        if now >= self.next_round || has_changes {
-            self.next_round = now + INTERVAL;
-            for node in self.detector.monitored() {
-                self.outbox.entry(node).or_default().push(suspected.clone());
-            }
-            // A stale node that boots must get these before its first claim, which follows after one lease.
-            for (node, config) in self.leases.configs_for_stale_nodes() {
-                self.outbox.entry(node).or_default().push(config);
-            }
+        self.next_round = now + INTERVAL;
+        for node in self.detector.monitored() {
+            self.outbox.entry(node).or_default().has_suspects = true;
         }
+        // A stale node that boots must get these before its first claim, which follows after one lease.
+        for (node, config) in self.leases.configs_for_stale_nodes() {
+            self.outbox.entry(node).or_default().lease_parts.push(config);
+        }
+        // The broadcast is part of a round, so that it needs no wake-up of its own.
         if self.repeats > 0 || now >= self.next_broadcast {
             self.next_broadcast = now + BROADCAST_INTERVAL;
             self.leases.mark_changed();
+            self.broadcast_state();
             self.repeats = self.repeats.saturating_sub(1);
-            self.broadcast_state(&suspected);
         }
     }
 
-    fn broadcast_state(&mut self, suspected: &Part) {
-        let mut broadcast = self.ended_tasks.parts();
-        for (index, tenure) in self.leases.own_tenures() {
-            broadcast.push(Part::Holder { index, tenure });
-        }
-        let monitored: BTreeSet<u32> = self.detector.monitored().collect();
+    fn broadcast_state(&mut self) {
         for node in self.detector.peers() {
-            let parts = self.outbox.entry(node).or_default();
-            if !monitored.contains(&node) {
-                parts.push(suspected.clone());
-            }
-            parts.extend(broadcast.iter().cloned());
+            let outgoing = self.outbox.entry(node).or_default();
+            outgoing.has_state = true;
+            outgoing.is_urgent |= self.repeats > 0;
         }
+    }
+
+    /// When the next round of probes is due.
+    pub fn next_round(&self) -> Duration {
+        self.next_round
     }
 
     /// When [`Node::poll`] has something to do next.
     pub fn next_due(&self) -> Duration {
-        let due = self.next_round.min(self.next_broadcast);
         let others = [self.detector.next_change(), self.leases.next_due(&self.detector)];
-        others.into_iter().flatten().fold(due, Duration::min)
+        others.into_iter().flatten().fold(self.next_round, Duration::min)
     }
 
-    /// Packs the queued parts into datagrams.
+    /// Builds the queued datagrams.
     pub fn take_outbox(&mut self, now: Duration) -> Vec<Message> {
         let mut messages = Vec::new();
-        for (to, parts) in std::mem::take(&mut self.outbox) {
+        if self.outbox.is_empty() {
+            return messages;
+        }
+        let suspected = Part::Suspected(self.detector.suspected().into_iter().take(MAX_NODES).collect());
+        let mut state = self.ended_tasks.parts();
+        for (index, tenure) in self.leases.own_tenures() {
+            state.push(Part::Holder { index, tenure });
+        }
+        for (to, outgoing) in std::mem::take(&mut self.outbox) {
+            let mut parts = outgoing.lease_parts;
+            if outgoing.has_suspects || outgoing.has_state {
+                parts.push(suspected.clone());
+            }
+            if outgoing.has_state {
+                parts.extend(state.iter().cloned());
+            }
             for parts in split_by_length(parts) {
                 if let Some(envelope) = self.detector.envelope(to, now) {
+                    let envelope = Envelope {
+                        is_urgent: outgoing.is_urgent
+                            || envelope.ack_boot == 0
+                            || parts.iter().any(is_about_lease),
+                        ..envelope
+                    };
                     messages.push(Message { envelope, parts });
                 }
             }
@@ -282,6 +315,11 @@ impl Node {
     pub fn leases(&self) -> &Leases {
         &self.leases
     }
+}
+
+/// A lease's timers start when such a part is read, so the part must not wait.
+fn is_about_lease(part: &Part) -> bool {
+    !matches!(part, Part::Suspected(_) | Part::Withdrawn { .. })
 }
 
 /// Splits parts into batches that each fit into a datagram. Without parts, the result is one empty batch,

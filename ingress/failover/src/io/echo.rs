@@ -101,7 +101,7 @@ impl EchoSocket {
     }
 }
 
-fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
+pub fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
     let v4 = address.as_sockaddr_in().copied().map(SocketAddr::from);
     let v6 = address.as_sockaddr_in6().copied().map(SocketAddr::from);
     v4.or(v6)

@@ -1,6 +1,5 @@
 //! Starts the probes, and gives their results to the agent. Before a planned stop, hands this node's floating
-//! IPs over to other nodes. Also defines the default UDP port, the size of the receive buffer, and the
-//! start-up errors.
+//! IPs over to other nodes. Also defines the default UDP port and the start-up errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,7 +8,6 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -17,15 +15,13 @@ use crate::core::lease_status::LeaseStatus;
 use crate::core::path_fault::PathFault;
 use crate::core::probe_spec::ProbeSpec;
 use crate::io::callbacks::Sink;
+use crate::io::clock;
 use crate::io::echo::EchoSocket;
 use crate::io::probe_loop::{Outputs, Prober};
-use crate::io::{clock, send_buffer};
+use crate::io::udp_socket::Sockets;
 
 /// The default UDP port. It is Swarm's gossip port, which firewalls already allow.
 pub const DEFAULT_PORT: u16 = 7946;
-/// The size of the socket's receive buffer, in bytes. It holds the datagrams that arrive while the thread
-/// waits for a CPU.
-const RECEIVE_BUFFER: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
@@ -109,8 +105,8 @@ pub fn start(
     sink: Box<dyn Sink>,
 ) -> Result<Probe, ProbeError> {
     let address = config.bind;
-    let socket = bind(address).map_err(|source| ProbeError::Bind { address, source })?;
-    let local_addr = socket.local_addr().unwrap_or(address);
+    let sockets = Sockets::bind(address).map_err(|source| ProbeError::Bind { address, source })?;
+    let local_addr = sockets.local_addr().unwrap_or(address);
     let now = clock::monotonic().map_err(ProbeError::Clock)?;
     // The boot ID must not be 0, and 63 random bits are enough.
     let boot = rand::random::<u64>() | 1;
@@ -137,20 +133,10 @@ pub fn start(
         .map_err(ProbeError::Thread)?;
     let thread = thread::Builder::new()
         .name("probe".to_string())
-        .spawn(move || runtime.block_on(prober.run(socket, spec, stop)))
+        .spawn(move || runtime.block_on(prober.run(sockets, spec, stop)))
         .map_err(ProbeError::Thread)?;
     probe.thread = Some(thread);
     Ok(probe)
-}
-
-fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
-    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    // The kernel silently caps the size at `net.core.rmem_max`.
-    socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
-    send_buffer::enlarge(&socket)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    Ok(socket.into())
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! are probed, and when a node is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,19 +16,19 @@ use crate::core::host_liveness::Hosts;
 use crate::core::keys::Keys;
 use crate::core::lease::{AddressProbe, Environment};
 use crate::core::lease_status::LeaseStatus;
-use crate::core::message::{MAX_LEN, Message};
+use crate::core::message::Message;
 use crate::core::path_fault::{PathFault, Sources};
 use crate::core::probe_spec::ProbeSpec;
 use crate::core::state_machine::{Event, Node};
 use crate::io::callbacks::Sink;
 use crate::io::echo::EchoSocket;
-use crate::io::udp_socket::Datagrams;
+use crate::io::udp_socket::{Datagram, Datagrams, Sockets};
 use crate::io::{clock, thread_priority};
 
 /// The delay after a receive error, so that a persistent error does not cause a busy loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
-/// The max number of datagrams to receive before the timers run.
-const BATCH: usize = 512;
+/// The longest sleep while it is open whether a silent peer's host is up. Echo replies wake nobody.
+const ECHO_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often path faults are published.
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,6 +52,10 @@ pub struct Prober {
     next_echo: Duration,
     /// Whether the last round sent echo packets.
     awaits_echoes: bool,
+    /// Whether one of these packets went to a peer that is not marked as dead yet.
+    has_undecided_peer: bool,
+    /// Whether the last read left datagrams in a socket.
+    has_backlog: bool,
     environment: SinkEnvironment,
     outputs: Outputs,
     now: Duration,
@@ -103,6 +106,8 @@ impl Prober {
             hosts: Hosts::default(),
             next_echo: now,
             awaits_echoes: false,
+            has_undecided_peer: false,
+            has_backlog: false,
             environment: SinkEnvironment(sink),
             outputs,
             now,
@@ -116,7 +121,7 @@ impl Prober {
     /// Runs until the sender of `stop` is gone.
     pub async fn run(
         mut self,
-        socket: std::net::UdpSocket,
+        sockets: Sockets,
         mut spec: watch::Receiver<Arc<ProbeSpec>>,
         mut stop: watch::Receiver<bool>,
     ) {
@@ -129,7 +134,7 @@ impl Prober {
             }
             class => info!(?class, "probes are scheduled first"),
         }
-        let socket = match Datagrams::new(socket) {
+        let socket = match Datagrams::new(sockets) {
             Ok(socket) => socket,
             Err(error) => {
                 warn!(error = %chain(&error), "the probe socket cannot be waited for: no probes");
@@ -140,7 +145,7 @@ impl Prober {
         let mut is_spec_open = true;
         let mut pause = Duration::ZERO;
         loop {
-            let due = self.node.next_due().saturating_sub(self.now).max(pause);
+            let due = self.sleep_time().max(pause);
             let mut is_new = false;
             tokio::select! {
                 changed = spec.changed(), if is_spec_open => {
@@ -152,7 +157,7 @@ impl Prober {
                     Err(_) => return,
                 },
                 () = tokio::time::sleep(due) => {}
-                ready = socket.readable(), if pause.is_zero() => if let Err(error) = ready {
+                ready = socket.urgent_arrival(), if pause.is_zero() => if let Err(error) = ready {
                     warn!(error = %chain(&error), "wait for a probe");
                 },
             }
@@ -166,6 +171,17 @@ impl Prober {
             pause = self.receive(&socket);
             self.step(&socket);
             self.publish();
+        }
+    }
+
+    fn sleep_time(&self) -> Duration {
+        let due = self.node.next_due().min(self.next_echo).saturating_sub(self.now);
+        if self.has_backlog {
+            Duration::ZERO
+        } else if self.has_undecided_peer || !self.hosts.up().is_empty() {
+            due.min(ECHO_POLL_INTERVAL)
+        } else {
+            due
         }
     }
 
@@ -193,24 +209,25 @@ impl Prober {
 
     /// Handles pending datagrams. Returns how long to wait before the next read.
     fn receive(&mut self, socket: &Datagrams) -> Duration {
+        let mut datagrams = Vec::new();
+        let received = socket.receive(&mut datagrams);
         self.tick();
-        // The buffer is one byte longer than any valid datagram. An oversized datagram is then still too long
-        // after the kernel has truncated it.
-        let mut buffer = [0; MAX_LEN + 1];
-        for _ in 0..BATCH {
-            match socket.receive(&mut buffer) {
-                Ok((length, from)) => self.handle_datagram(&buffer[..length], from),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) => {
-                    warn!(error = %chain(&error), "receive a probe");
-                    return ERROR_BACKOFF;
-                }
+        let wall_clock = SystemTime::now();
+        for datagram in &datagrams {
+            self.handle_datagram(datagram, self.now.saturating_sub(datagram.age(wall_clock)));
+        }
+        self.has_backlog = matches!(received, Ok(true));
+        match received {
+            Ok(_) => Duration::ZERO,
+            Err(error) => {
+                warn!(error = %chain(&error), "receive a probe");
+                ERROR_BACKOFF
             }
         }
-        Duration::ZERO
     }
 
-    fn handle_datagram(&mut self, bytes: &[u8], from: SocketAddr) {
+    fn handle_datagram(&mut self, datagram: &Datagram, arrived: Duration) {
+        let Datagram { bytes, from, .. } = datagram;
         let Some(message) = self.keys.open(|key| Message::open(key, bytes)) else {
             debug!(%from, length = bytes.len(), "not a probe of this swarm");
             return;
@@ -218,7 +235,8 @@ impl Prober {
         let sender = message.envelope.sender;
         let advertised = self.addresses.get(&sender).map(SocketAddr::ip);
         self.sources.record(sender, from.ip(), advertised, self.now);
-        self.node.receive(&message, self.now, &mut self.environment);
+        self.node
+            .receive(&message, arrived, self.now, &mut self.environment);
     }
 
     fn step(&mut self, socket: &Datagrams) {
@@ -280,7 +298,7 @@ impl Prober {
     /// Handles echo replies, and sends echo packets to silent peers to check whether their hosts are up.
     fn poll_echoes(&mut self) {
         // Return early if no echo is pending or due. Reading the socket costs two system calls, and this
-        // function runs for every incoming probe.
+        // function runs for every urgent datagram.
         if !self.awaits_echoes && self.now < self.next_echo {
             return;
         }
@@ -293,9 +311,17 @@ impl Prober {
         if self.now < self.next_echo {
             return;
         }
-        self.next_echo = self.now + INTERVAL;
         let quiet = self.node.quiet(self.now);
         self.awaits_echoes = !quiet.is_empty();
+        self.has_undecided_peer = quiet
+            .iter()
+            .any(|peer| self.node.alive().get(peer) == Some(&true));
+        // The check normally shares the wake-up of the next round.
+        self.next_echo = if self.has_undecided_peer || !self.hosts.up().is_empty() {
+            self.now + INTERVAL
+        } else {
+            self.node.next_round()
+        };
         for peer in quiet {
             if let Some(address) = self.addresses.get(&peer) {
                 self.echo_socket.send(*address);

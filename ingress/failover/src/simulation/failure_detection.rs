@@ -32,6 +32,15 @@ fn cut_both_ways(sim: &mut Sim, one: u32, other: u32) {
 }
 
 #[test]
+fn idle_node_wakes_once_a_round() {
+    let mut sim = healthy_swarm(12, 1, 1000);
+    let before = sim.machines[&1].wakeups;
+    sim.run(ms(2000));
+    let wakeups = sim.machines[&1].wakeups - before;
+    assert!((19..=21).contains(&wakeups), "{wakeups}");
+}
+
+#[test]
 fn single_link_failure_marks_no_node() {
     let mut sim = healthy_swarm(3, 1, 1000);
     cut_both_ways(&mut sim, 1, 2);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::core::keys::Keys;
 use crate::core::lease::{AddressProbe, Environment};
-use crate::core::message::Message;
+use crate::core::message::{FLAGS_OFFSET, Message, URGENT_FLAG};
 use crate::core::path_fault::Silence;
 use crate::core::probe_spec::{Lease, Peer, ProbeSpec};
 use crate::core::state_machine::{Event, Node};
@@ -105,9 +105,10 @@ pub struct Machine {
     /// The offset of the local clock from global time. `drift_ppm` is its rate error.
     clock_offset: Duration,
     drift_ppm: i64,
-    /// The received datagrams, in order of arrival.
-    inbox: Vec<Vec<u8>>,
+    /// The received datagrams, each with the local time of its arrival.
+    inbox: Vec<(Duration, Vec<u8>)>,
     wake: Duration,
+    pub wakeups: u32,
     /// The lease expiry that was written to the kernel, in global time.
     kernel_until: Option<Duration>,
     handed_to: BTreeSet<u32>,
@@ -224,6 +225,7 @@ impl Sim {
             drift_ppm: before.as_ref().map_or(drift_ppm, |before| before.drift_ppm),
             inbox: Vec::new(),
             wake: self.now,
+            wakeups: 0,
             kernel_until: None,
             handed_to: BTreeSet::new(),
             marks: BTreeSet::new(),
@@ -366,8 +368,11 @@ impl Sim {
             };
             match machine.state {
                 State::Up | State::Stopped => {
-                    machine.inbox.push(bytes);
-                    machine.wake = machine.wake.min(now);
+                    if bytes[FLAGS_OFFSET] & URGENT_FLAG != 0 {
+                        machine.wake = machine.wake.min(now);
+                    }
+                    let arrived = machine.local(now);
+                    machine.inbox.push((arrived, bytes));
                 }
                 State::Killed | State::Dead => {}
             }
@@ -385,15 +390,18 @@ impl Sim {
             let is_cut = |other: u32| self.cuts_arp && self.cut.contains(&(other, index));
             machine.environment.sees_holder = holders.iter().any(|&other| other != index && !is_cut(other));
             machine.environment.allows_minority = self.allows_minority;
+            machine.wakeups += 1;
             let local = machine.local(now);
             machine.environment.unix_ms = now.as_millis() as u64;
             if !std::mem::replace(&mut machine.is_config_applied, true) {
                 machine.node.configure(&machine.config, local);
             }
             let keys = &machine.config.keys;
-            for bytes in std::mem::take(&mut machine.inbox) {
+            for (arrived, bytes) in std::mem::take(&mut machine.inbox) {
                 if let Some(message) = keys.open(|key| Message::open(key, &bytes)) {
-                    machine.node.receive(&message, local, &mut machine.environment);
+                    machine
+                        .node
+                        .receive(&message, arrived, local, &mut machine.environment);
                 }
             }
             machine.node.poll(local, &mut machine.environment);

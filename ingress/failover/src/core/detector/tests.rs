@@ -19,10 +19,22 @@ fn rtt_excludes_peer_hold_time() {
     let mut one = detector(1, 10, 2);
     let mut other = detector(2, 20, 1);
     let probe = one.envelope(2, ms(0)).unwrap();
-    other.receive(&probe, ms(30));
+    other.receive(&probe, ms(30), ms(30));
     let response = other.envelope(1, ms(100)).unwrap();
-    assert!(one.receive(&response, ms(130)));
+    assert!(one.receive(&response, ms(130), ms(130)));
     assert_eq!(one.rtt()[&2], ms(60));
+}
+
+#[test]
+fn late_reading_changes_neither_deadline_nor_rtt() {
+    let mut one = detector(1, 10, 2);
+    let mut other = detector(2, 20, 1);
+    let probe = one.envelope(2, ms(0)).unwrap();
+    other.receive(&probe, ms(5), ms(20));
+    let response = other.envelope(1, ms(20)).unwrap();
+    assert!(one.receive(&response, ms(25), ms(100)));
+    assert_eq!(one.next_change(), Some(ms(25) + timeout::MIN_TIMEOUT));
+    assert_eq!(one.rtt()[&2], ms(10));
 }
 
 #[test]
@@ -30,11 +42,11 @@ fn replayed_datagram_is_ignored() {
     let mut one = detector(1, 10, 2);
     let mut other = detector(2, 20, 1);
     let first = one.envelope(2, ms(0)).unwrap();
-    assert!(!other.receive(&first, ms(1)), "acknowledges nothing yet");
+    assert!(!other.receive(&first, ms(1), ms(1)), "acknowledges nothing yet");
     let response = other.envelope(1, ms(2)).unwrap();
-    assert!(one.receive(&response, ms(3)));
+    assert!(one.receive(&response, ms(3), ms(3)));
     one.report(2, &[], ms(3));
-    assert!(!one.receive(&response, ms(4)), "doubled");
+    assert!(!one.receive(&response, ms(4), ms(4)), "doubled");
     // This packet is from an earlier boot of the peer, with a higher sequence number than the current one.
     let recorded = Envelope {
         boot: 5,
@@ -42,17 +54,17 @@ fn replayed_datagram_is_ignored() {
         ack_boot: 9,
         ..response
     };
-    assert!(!one.receive(&recorded, ms(5)));
+    assert!(!one.receive(&recorded, ms(5), ms(5)));
     assert_eq!(one.envelope(2, ms(6)).unwrap().ack_boot, 20);
     // A packet that acknowledges a very old datagram is not a sign of life, and is eventually rejected.
     let late = |sequence| Envelope { sequence, ..response };
-    one.receive(&late(2), ms(2100));
+    one.receive(&late(2), ms(2100), ms(2100));
     assert_eq!(one.silence(2, ms(2100)), ms(0), "this one was starved itself");
     for step in 1..=20 {
         one.poll(ms(2100 + 100 * step));
     }
     assert_eq!(one.silence(2, ms(4100)), ms(2000));
-    assert!(!one.receive(&late(3), ms(4101)));
+    assert!(!one.receive(&late(3), ms(4101), ms(4101)));
 }
 
 proptest! {
@@ -71,8 +83,8 @@ proptest! {
             now += ms(wait);
             let receiver = 1;
             let hold_us = u32::MAX;
-            let envelope = Envelope { sender, receiver, boot, sequence, ack_boot, ack_sequence, hold_us };
-            if detector.receive(&envelope, now) {
+            let envelope = Envelope { sender, receiver, boot, sequence, ack_boot, ack_sequence, hold_us, is_urgent: false };
+            if detector.receive(&envelope, now, now) {
                 detector.report(sender, &suspected, now);
             }
             detector.poll(now);

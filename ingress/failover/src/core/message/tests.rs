@@ -17,8 +17,8 @@ fn key(byte: u8) -> hmac::Key {
 }
 
 fn any_envelope() -> impl Strategy<Value = Envelope> {
-    let numbers = (any::<[u64; 4]>(), any::<[u32; 3]>());
-    numbers.prop_map(|(long, short)| Envelope {
+    let numbers = (any::<[u64; 4]>(), any::<[u32; 3]>(), any::<u8>());
+    numbers.prop_map(|(long, short, flags)| Envelope {
         sender: short[0],
         receiver: short[1],
         boot: long[0],
@@ -26,6 +26,7 @@ fn any_envelope() -> impl Strategy<Value = Envelope> {
         ack_boot: long[2],
         ack_sequence: long[3],
         hold_us: short[2],
+        is_urgent: flags & 1 != 0,
     })
 }
 
@@ -136,16 +137,17 @@ const ENVELOPE: Envelope = Envelope {
     ack_boot: 5,
     ack_sequence: 6,
     hold_us: 7,
+    is_urgent: true,
 };
 
 /// The head of [`ENVELOPE`].
 fn head() -> Vec<u8> {
-    let mut head = b"SKP\x02".to_vec();
+    let mut head = b"SKP\x03".to_vec();
     head.extend([0, 0, 0, 1, 0, 0, 0, 2]);
     for number in 3u64..=6 {
         head.extend(number.to_be_bytes());
     }
-    head.extend([0, 0, 0, 7]);
+    head.extend([0, 0, 0, 7, 1]);
     head
 }
 
