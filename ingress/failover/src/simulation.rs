@@ -4,6 +4,7 @@
 mod chaos;
 mod failure_detection;
 mod keys;
+mod large_swarms;
 mod leases;
 mod minority;
 mod recovery;

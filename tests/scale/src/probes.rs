@@ -22,7 +22,8 @@ use tokio::time::interval;
 
 /// A round of probes is spread over this many steps, because real nodes do not send in step.
 const STEPS_PER_ROUND: u32 = 50;
-const ROUNDS_PER_SECOND: u32 = 10;
+/// A datagram that acknowledges an older one gets a query as its reply.
+const MAX_ACK_AGE: Duration = Duration::from_secs(3);
 const RECEIVE_BUFFER: usize = 8 << 20;
 const BOOT: u64 = 1;
 
@@ -48,6 +49,7 @@ struct LightPeer {
     is_probing: bool,
     /// The envelope of the real node's latest datagram, and the time of its arrival.
     latest: Option<(Envelope, Instant)>,
+    last_sent: Option<Instant>,
 }
 
 struct Probes {
@@ -76,8 +78,9 @@ pub async fn run(
     let light_peer = |(index, address): (u32, Ipv4Addr)| {
         let peer = LightPeer {
             address,
-            is_probing: observers[&index].contains(&real_index) || observers[&real_index].contains(&index),
+            is_probing: observers[&real_index].contains(&index),
             latest: None,
+            last_sent: None,
         };
         (index != real_index).then_some((index, peer))
     };
@@ -118,27 +121,39 @@ impl Probes {
         traffic.suspicions += u32::from(parts.iter().any(is_suspicion));
         drop(traffic);
         let peer = self.peers.get_mut(&envelope.receiver);
-        peer.context("the real node probes an unknown node")?.latest = Some((envelope, Instant::now()));
-        if envelope.ack_boot != BOOT {
-            self.send(envelope.receiver)?;
+        let peer = peer.context("the real node probes an unknown node")?;
+        peer.latest = Some((envelope, Instant::now()));
+        let is_stale =
+            envelope.ack_boot != BOOT || peer.last_sent.is_none_or(|at| at.elapsed() > MAX_ACK_AGE);
+        if is_stale || envelope.is_query {
+            let is_query = is_stale && !peer.is_probing;
+            self.send(envelope.receiver, is_query, envelope.is_urgent)?;
         }
         Ok(())
     }
 
-    /// A peer sends in each round if it probes the real node, and otherwise once a second.
+    /// A peer that probes the real node sends in each round. Each other peer queries one node in each round,
+    /// so the real node gets about one query in each round.
     fn send_due(&mut self, step: u32) -> Result<()> {
-        let is_due = |(index, peer): (&u32, &LightPeer)| {
-            let rounds = if peer.is_probing { 1 } else { ROUNDS_PER_SECOND };
-            (step + 7 * *index)
-                .is_multiple_of(STEPS_PER_ROUND * rounds)
-                .then_some(*index)
+        let count = self.peers.len() as u32;
+        let is_due = |(&index, peer): (&u32, &LightPeer)| {
+            let (offset, period) = if peer.is_probing {
+                (7 * index, STEPS_PER_ROUND)
+            } else {
+                (STEPS_PER_ROUND * index, STEPS_PER_ROUND * count)
+            };
+            (step + offset)
+                .is_multiple_of(period)
+                .then_some((index, !peer.is_probing))
         };
-        let due: Vec<u32> = self.peers.iter().filter_map(is_due).collect();
-        due.into_iter().try_for_each(|index| self.send(index))
+        let due: Vec<(u32, bool)> = self.peers.iter().filter_map(is_due).collect();
+        due.into_iter()
+            .try_for_each(|(index, is_query)| self.send(index, is_query, false))
     }
 
-    fn send(&mut self, sender: u32) -> Result<()> {
-        let peer = &self.peers[&sender];
+    fn send(&mut self, sender: u32, is_query: bool, is_urgent: bool) -> Result<()> {
+        let peer = self.peers.get_mut(&sender).context("no such light node")?;
+        peer.last_sent = Some(Instant::now());
         let hold = peer
             .latest
             .map_or(Duration::ZERO, |(_, arrived)| arrived.elapsed());
@@ -152,7 +167,8 @@ impl Probes {
                 ack_boot: peer.latest.map_or(0, |(latest, _)| latest.boot),
                 ack_sequence: peer.latest.map_or(0, |(latest, _)| latest.sequence),
                 hold_us: u32::try_from(hold.as_micros()).unwrap_or(u32::MAX),
-                is_urgent: false,
+                is_urgent,
+                is_query,
             },
             parts: vec![Part::Suspected(Vec::new())],
         };

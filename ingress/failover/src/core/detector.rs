@@ -1,5 +1,6 @@
-//! The failure detector, which decides which nodes are dead. It sets how often nodes are probed, how they
-//! vote, and how long their reports stay valid. `detector/timeout.rs` decides how long a node may be silent.
+//! The failure detector, which decides which nodes are dead. It sets how often nodes are probed.
+//! `detector/timeout.rs` decides how long a node may be silent, and `detector/votes.rs` holds the vote.
+//! `detector/queries.rs` keeps in contact with the peers that this node does not probe.
 //! All times are durations since an arbitrary fixed moment.
 //!
 //! A peer is *seen* each time it acknowledges a new, recent datagram from this node. An acknowledgement needs
@@ -11,13 +12,14 @@
 //! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too.
 
 pub mod observers;
+mod queries;
 pub mod timeout;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::message::Envelope;
-use super::path_fault::Silence;
 use observers::observers;
 use timeout::AdaptiveTimeout;
 
@@ -25,20 +27,14 @@ use timeout::AdaptiveTimeout;
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// An acknowledgement proves that the peer is alive only if the acknowledged datagram is at most this old.
 const MAX_LIVENESS_AGE: Duration = Duration::from_secs(1);
-/// An incoming message is ignored if it acknowledges a datagram older than this. The limit must allow for
-/// nodes that do not probe each other, which exchange only one datagram per second.
+/// An incoming message is ignored if it acknowledges a datagram older than this. The limit lets nodes that
+/// exchange one datagram per second lose one.
 const MAX_ACK_AGE: Duration = Duration::from_secs(3);
 /// If the detector is not called for longer than this, this node was stopped or starved of CPU. A peer is not
 /// suspected for being silent during such a gap.
 pub const STARVED_AFTER: Duration = Duration::from_millis(250);
-/// How long an observer's list of suspects stays valid, if this node does not probe that observer. Observers
-/// repeat their lists every second.
-const REPORT_TTL: Duration = Duration::from_millis(2500);
-/// A path fault is reported when no packets have passed between two nodes for this long. The timeout allows
-/// for several lost datagrams.
-const PATH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the vote is repeated at once, while it changes marks. The next poll may be a round away.
-const MAX_VOTES: usize = 16;
+/// This node counts as isolated when it has seen no peer for this long.
+const MAX_CONTACT_GAP: Duration = Duration::from_millis(1500);
 
 /// One node's view of which peers are alive.
 #[derive(Debug)]
@@ -54,13 +50,30 @@ pub struct FailureDetector {
     /// Whether the vote on which peers are dead must be run again.
     dirty: bool,
     next_verdicts: Duration,
+    /// When any peer was last seen, and when the last isolation ended.
+    last_contact: Duration,
+    connected_since: Duration,
     peers: BTreeMap<u32, PeerState>,
+    /// The peers that this node probes. With the sets below, it saves each round from visiting all peers.
+    monitored: BTreeSet<u32>,
+    /// The peers that are marked as dead.
+    dead: BTreeSet<u32>,
+    has_new_marks: bool,
+    /// The peers whose latest list of suspects is not empty.
+    accusers: BTreeSet<u32>,
+    /// The peers that an observer suspects, each with the time since when.
+    accused: BTreeMap<u32, Duration>,
+    /// The peers that have not replied to a query, each with the time of the first such query.
+    unanswered: BTreeMap<u32, Duration>,
+    /// Each node begins its turns at its own index, so that they do not all query the same peer at once.
+    last_in_turn: u32,
 }
 
 #[derive(Debug)]
 struct PeerState {
-    /// Whether this node and the peer probe each other. They do if either is an observer of the other.
+    /// Whether this node and the peer probe each other. They are then each other's observers.
     monitored: bool,
+    monitored_since: Duration,
     observers: BTreeSet<u32>,
     /// The latest datagram from the peer. The next datagram to the peer acknowledges it.
     latest: Option<Latest>,
@@ -73,7 +86,6 @@ struct PeerState {
     has_baseline: bool,
     timeout: AdaptiveTimeout,
     suspected: bool,
-    alive: bool,
     /// The peer's latest list of suspects, with its time of arrival.
     report: Option<(BTreeSet<u32>, Duration)>,
     /// Since when the peer has responded without interruption.
@@ -83,7 +95,9 @@ struct PeerState {
     sent: Duration,
     /// When the last valid acknowledgement arrived. Initially, this is when the peer was added.
     last_ack: Duration,
-    added: Duration,
+    /// The earliest times of the next regular query, and of the next query that is a reply.
+    next_query: Duration,
+    next_reply_query: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -106,39 +120,56 @@ impl FailureDetector {
             awake_since: now,
             dirty: false,
             next_verdicts: now,
+            last_contact: now,
+            connected_since: now,
             peers: BTreeMap::new(),
+            monitored: BTreeSet::new(),
+            dead: BTreeSet::new(),
+            has_new_marks: false,
+            accusers: BTreeSet::new(),
+            accused: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
+            last_in_turn: self_index,
         }
     }
 
     /// Replaces the set of peers, ignoring this node's own index. New peers start as alive.
     pub fn set_peers(&mut self, indexes: &BTreeSet<u32>, now: Duration) {
+        let others = indexes.iter().filter(|index| **index != self.self_index);
+        if others.eq(self.peers.keys()) {
+            return;
+        }
         self.dirty = true;
+        self.has_new_marks = true;
         self.peers.retain(|index, _| indexes.contains(index));
         let mut nodes = indexes.clone();
         nodes.insert(self.self_index);
-        let observers = observers(&nodes);
-        let own_observers = observers.get(&self.self_index).cloned().unwrap_or_default();
+        let mut observers = observers(&nodes);
+        self.monitored = observers.remove(&self.self_index).unwrap_or_default();
         for (index, observers) in observers {
-            if index == self.self_index {
-                continue;
-            }
-            let monitored = own_observers.contains(&index) || observers.contains(&self.self_index);
-            let peer = self.peers.entry(index).or_insert_with(|| PeerState::new(now));
+            let monitored = self.monitored.contains(&index);
+            let peer = self.peers.entry(index).or_insert_with(|| {
+                // A new peer is queried until it replies.
+                self.unanswered.insert(index, now);
+                PeerState::new(now)
+            });
             if monitored && !peer.monitored {
+                peer.monitored_since = now;
                 peer.restart_clock(now);
             }
             peer.suspected &= monitored;
             peer.monitored = monitored;
             peer.observers = observers;
         }
+        self.dead.retain(|index| indexes.contains(index));
+        self.accusers.retain(|index| indexes.contains(index));
+        self.unanswered
+            .retain(|index, _| indexes.contains(index) && !self.monitored.contains(index));
     }
 
     /// The peers that this node probes.
-    pub fn monitored(&self) -> impl Iterator<Item = u32> + '_ {
-        self.peers
-            .iter()
-            .filter(|(_, peer)| peer.monitored)
-            .map(|(index, _)| *index)
+    pub fn monitored(&self) -> &BTreeSet<u32> {
+        &self.monitored
     }
 
     /// Returns the indexes of all peers.
@@ -148,11 +179,8 @@ impl FailureDetector {
 
     /// The peers that this node suspects.
     pub fn suspected(&self) -> BTreeSet<u32> {
-        self.peers
-            .iter()
-            .filter(|(_, peer)| peer.suspected)
-            .map(|(index, _)| *index)
-            .collect()
+        let is_suspected = |index: &u32| self.peers.get(index).is_some_and(|peer| peer.suspected);
+        self.monitored.iter().copied().filter(is_suspected).collect()
     }
 
     /// Creates the envelope of the next datagram to a peer. Returns `None` for an unknown peer.
@@ -180,6 +208,7 @@ impl FailureDetector {
             ack_sequence: peer.latest.map_or(0, |latest| latest.sequence),
             hold_us: u32::try_from(hold.as_micros()).unwrap_or(u32::MAX),
             is_urgent: false,
+            is_query: false,
         })
     }
 
@@ -235,12 +264,31 @@ impl FailureDetector {
         let is_recent = now.saturating_sub(sent_at) <= MAX_LIVENESS_AGE;
         if envelope.ack_sequence > peer.acknowledged && is_recent {
             peer.acknowledged = envelope.ack_sequence;
-            self.dirty |= peer.suspected || !peer.alive;
+            self.dirty |= peer.suspected;
             peer.handle_ack(arrived);
             let hold = Duration::from_micros(u64::from(envelope.hold_us));
             peer.rtt = Some(arrived.saturating_sub(sent_at).saturating_sub(hold));
+            self.set_alive(envelope.sender, true);
+            self.unanswered.remove(&envelope.sender);
+            if now.saturating_sub(self.last_contact) > MAX_CONTACT_GAP {
+                self.connected_since = now;
+            }
+            self.last_contact = now;
         }
         true
+    }
+
+    fn set_alive(&mut self, index: u32, alive: bool) {
+        let is_new = if alive {
+            self.dead.remove(&index)
+        } else {
+            self.dead.insert(index)
+        };
+        self.dirty |= is_new;
+        self.has_new_marks |= is_new;
+        if !alive && let Some(peer) = self.peers.get_mut(&index) {
+            peer.responsive_since = None;
+        }
     }
 
     /// Whether the peer needs a reply at once, because it does not know this node's boot ID. Such replies are
@@ -256,6 +304,11 @@ impl FailureDetector {
     /// Records a peer's suspects. The datagram must be fresh.
     pub fn report(&mut self, sender: u32, suspected: &[u32], now: Duration) {
         if let Some(peer) = self.peers.get_mut(&sender) {
+            if suspected.is_empty() {
+                self.accusers.remove(&sender);
+            } else {
+                self.accusers.insert(sender);
+            }
             let suspected = suspected.iter().copied().collect();
             self.dirty |= peer
                 .report
@@ -279,94 +332,37 @@ impl FailureDetector {
     pub fn poll(&mut self, now: Duration) -> bool {
         self.detect_starvation(now);
         let mut changed = false;
-        for peer in self.peers.values_mut().filter(|peer| peer.monitored) {
-            if !peer.suspected && now >= peer.last_seen + peer.timeout.limit() {
+        for index in &self.monitored {
+            if let Some(peer) = self.peers.get_mut(index)
+                && !peer.suspected
+                && now >= peer.last_seen + peer.timeout.limit()
+            {
                 peer.suspected = true;
                 peer.has_baseline = false;
                 peer.responsive_since = None;
                 changed = true;
             }
         }
-        // The vote visits every peer and observer, which is too costly for each datagram. Run it after
-        // changes, and also periodically, because reports expire.
+        // Vote after changes, and also periodically, because reports expire.
         if changed || self.dirty || now >= self.next_verdicts {
             self.next_verdicts = now + INTERVAL;
-            for _ in 0..MAX_VOTES {
-                self.dirty = false;
-                self.mark(now);
-                if !self.dirty {
-                    break;
-                }
-            }
+            self.vote(now);
         }
         changed
     }
 
-    fn mark(&mut self, now: Duration) {
-        let verdicts: Vec<(u32, bool)> = self
-            .peers
-            .keys()
-            .filter_map(|index| Some((*index, self.verdict(*index, now)?)))
-            .collect();
-        for (index, alive) in verdicts {
-            if let Some(peer) = self.peers.get_mut(&index) {
-                // A peer is also a voter, so marking it as dead or alive can change the vote on other peers.
-                // Repeat the vote in that case.
-                self.dirty |= peer.alive != alive;
-                peer.alive = alive;
-                peer.responsive_since = peer.responsive_since.filter(|_| alive);
-            }
-        }
-    }
-
     /// When the next peer times out.
     pub fn next_change(&self) -> Option<Duration> {
-        let waiting = self
-            .peers
-            .values()
-            .filter(|peer| peer.monitored && !peer.suspected);
+        let monitored = self.monitored.iter().filter_map(|index| self.peers.get(index));
+        let waiting = monitored.filter(|peer| !peer.suspected);
         waiting.map(|peer| peer.last_seen + peer.timeout.limit()).min()
-    }
-
-    /// Whether a peer is alive. `None` means that there are no votes, so its mark stays unchanged.
-    fn verdict(&self, index: u32, now: Duration) -> Option<bool> {
-        let peer = self.peers.get(&index)?;
-        if peer.monitored && !peer.suspected {
-            return Some(true);
-        }
-        // No third node is alive to vote, so this node's suspicion is enough.
-        if peer.monitored && self.peers.iter().all(|(other, it)| *other == index || !it.alive) {
-            return Some(false);
-        }
-        let mut voters = 0;
-        let mut agreeing = 0;
-        for observer in &peer.observers {
-            if let Some(report) = self.report_of(*observer, now) {
-                voters += 1;
-                agreeing += usize::from(report.contains(&index));
-            }
-        }
-        // If no observer is reachable, this node is probably isolated itself, so it gives no verdict.
-        (voters > 0).then_some(2 * agreeing <= voters)
-    }
-
-    /// The observer's list of suspects, or `None` if the observer is unreachable or its list has expired.
-    fn report_of(&self, observer: u32, now: Duration) -> Option<&BTreeSet<u32>> {
-        let peer = self.peers.get(&observer)?;
-        let (report, at) = peer.report.as_ref()?;
-        let counts = if peer.monitored {
-            !peer.suspected
-        } else {
-            peer.alive && now.saturating_sub(*at) <= REPORT_TTL
-        };
-        counts.then_some(report)
     }
 
     /// Whether a peer is suspected, marked as dead, or unknown.
     pub fn is_suspected(&self, index: u32) -> bool {
         self.peers
             .get(&index)
-            .is_none_or(|peer| peer.suspected || !peer.alive)
+            .is_none_or(|peer| peer.suspected || self.dead.contains(&index))
     }
 
     /// Whether a peer is suspected, or was not seen in the last two rounds.
@@ -374,6 +370,12 @@ impl FailureDetector {
         let is_overdue =
             |peer: &PeerState| peer.monitored && now.saturating_sub(peer.last_seen) > INTERVAL * 5 / 2;
         self.is_suspected(index) || self.peers.get(&index).is_some_and(is_overdue)
+    }
+
+    /// The peers for which [`Self::is_quiet`] holds.
+    pub fn quiet(&self, now: Duration) -> Vec<u32> {
+        let candidates = self.monitored.union(&self.dead).copied();
+        candidates.filter(|index| self.is_quiet(*index, now)).collect()
     }
 
     /// How long a peer has responded without interruption. `None` if it does not respond.
@@ -388,30 +390,15 @@ impl FailureDetector {
         peer.map_or(Duration::MAX, |peer| now.saturating_sub(peer.last_seen))
     }
 
-    /// Returns the peers with a broken path, by node index, each with the direction in which packets are
-    /// lost. Peers that this node does not probe are checked too, because every peer sends at least one
-    /// datagram per second.
-    pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {
-        let is_long_ago = |at: Duration| now.saturating_sub(at.max(self.awake_since)) > PATH_TIMEOUT;
-        let silence = |peer: &PeerState| {
-            let arrived = peer.latest.map_or(peer.added, |latest| latest.arrived);
-            match (is_long_ago(arrived), is_long_ago(peer.last_ack)) {
-                (true, _) => Some(Silence::Inbound),
-                (false, true) => Some(Silence::Outbound),
-                (false, false) => None,
-            }
-        };
-        let peers = self.peers.iter();
-        peers
-            .filter_map(|(index, peer)| Some((*index, silence(peer)?)))
-            .collect()
+    /// Whether the result of [`Self::alive`] may have changed since the last call.
+    pub fn take_new_marks(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_marks)
     }
 
     /// Whether each peer is alive, by node index.
     pub fn alive(&self) -> BTreeMap<u32, bool> {
-        self.peers
-            .iter()
-            .map(|(index, peer)| (*index, peer.alive))
+        self.peers()
+            .map(|index| (index, !self.dead.contains(&index)))
             .collect()
     }
 
@@ -428,6 +415,7 @@ impl PeerState {
     fn new(now: Duration) -> Self {
         Self {
             monitored: true,
+            monitored_since: now,
             observers: BTreeSet::new(),
             latest: None,
             acknowledged: 0,
@@ -435,13 +423,13 @@ impl PeerState {
             has_baseline: false,
             timeout: AdaptiveTimeout::new(INTERVAL),
             suspected: false,
-            alive: true,
             report: None,
             responsive_since: None,
             rtt: None,
             sent: Duration::ZERO,
             last_ack: now,
-            added: now,
+            next_query: now,
+            next_reply_query: now,
         }
     }
 
@@ -459,7 +447,6 @@ impl PeerState {
         self.has_baseline = true;
         self.last_seen = seen;
         self.suspected = false;
-        self.alive = true;
         self.responsive_since.get_or_insert(seen);
     }
 }

@@ -20,6 +20,7 @@ const MAGIC: [u8; 4] = *b"SKP\x03";
 /// The position of the flags, which the kernel reads to choose the receiving socket.
 pub const FLAGS_OFFSET: usize = 48;
 pub const URGENT_FLAG: u8 = 1;
+const QUERY_FLAG: u8 = 2;
 const HEAD_LEN: usize = FLAGS_OFFSET + 1;
 const TAG_LEN: usize = 32;
 /// The max length of a datagram. Every underlay carries this size without fragmentation.
@@ -46,6 +47,8 @@ pub struct Envelope {
     pub hold_us: u32,
     /// Whether the datagram wakes the receiver. Other datagrams wait for the receiver's next round.
     pub is_urgent: bool,
+    /// Whether the sender asks for the receiver's suspects, ended tasks and addresses.
+    pub is_query: bool,
 }
 
 /// One datagram.
@@ -69,7 +72,8 @@ impl Message {
         writer.u64(envelope.ack_boot);
         writer.u64(envelope.ack_sequence);
         writer.u32(envelope.hold_us);
-        writer.bytes(&[if envelope.is_urgent { URGENT_FLAG } else { 0 }]);
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        writer.bytes(&[flag(envelope.is_urgent, URGENT_FLAG) | flag(envelope.is_query, QUERY_FLAG)]);
         for part in &self.parts {
             let bytes = part.to_bytes();
             if writer.0.len() + bytes.len() + TAG_LEN <= MAX_LEN {
@@ -106,6 +110,7 @@ impl Message {
             ack_sequence: reader.u64()?,
             hold_us: reader.u32()?,
             is_urgent: flags & URGENT_FLAG != 0,
+            is_query: flags & QUERY_FLAG != 0,
         };
         let mut reader = Reader(body.get(HEAD_LEN..)?);
         let mut parts = Vec::new();

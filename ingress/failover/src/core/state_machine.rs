@@ -19,7 +19,8 @@ use super::message::{Envelope, MAX_PARTS_LEN, Message, Part};
 use super::path_fault::Silence;
 use super::probe_spec::ProbeSpec;
 
-/// How often the full state is sent to all peers, even without changes.
+/// How often the full state is sent even without changes. The peers that this node does not probe get it only
+/// if it is not empty.
 const BROADCAST_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of probe rounds in which a change is repeated after it was first sent.
 const REPEATS: u8 = 3;
@@ -49,16 +50,24 @@ struct Outgoing {
     /// Whether to send this node's ended tasks and addresses, and its suspects too.
     has_state: bool,
     is_urgent: bool,
+    is_query: bool,
 }
 
 #[derive(Debug)]
 pub struct Node {
+    index: u32,
     detector: FailureDetector,
     leases: Leases,
     ended_tasks: EndedTasks,
     marks: BTreeMap<u32, bool>,
     /// The last announced term of each address that this node holds.
     announced: BTreeMap<u32, u64>,
+    /// The suspects of the last round.
+    suspects: BTreeSet<u32>,
+    has_ended_tasks: bool,
+    /// The owners and observers of the leases in which this node takes part. They stay in contact, so that a
+    /// first claim is not ignored.
+    partners: BTreeSet<u32>,
     next_round: Duration,
     next_broadcast: Duration,
     repeats: u8,
@@ -71,14 +80,18 @@ impl Node {
     /// Creates a node's state. `boot` is a random, nonzero ID for this run of the agent.
     pub fn new(index: u32, boot: u64, now: Duration) -> Self {
         Self {
+            index,
             detector: FailureDetector::new(index, boot, now),
             leases: Leases::new(index, now),
             ended_tasks: EndedTasks::default(),
             marks: BTreeMap::new(),
             announced: BTreeMap::new(),
+            suspects: BTreeSet::new(),
+            has_ended_tasks: false,
+            partners: BTreeSet::new(),
             next_round: now,
             next_broadcast: now,
-            repeats: 0,
+            repeats: REPEATS,
             outbox: BTreeMap::new(),
             events: Vec::new(),
         }
@@ -89,9 +102,19 @@ impl Node {
         let peers: BTreeSet<u32> = spec.peers.iter().map(|peer| peer.index).collect();
         self.detector.set_peers(&peers, now);
         self.leases.set(&spec.leases, now);
-        self.repeats = REPEATS;
+        self.partners.clear();
+        for lease in &spec.leases {
+            let members = lease.owners.iter().chain(&lease.observers);
+            if members.clone().any(|member| *member == self.index) {
+                self.partners.extend(members);
+            }
+        }
         self.next_round = now;
-        self.ended_tasks.set(&spec.withdrawn);
+        self.next_broadcast = now;
+        self.has_ended_tasks = !spec.withdrawn.is_empty();
+        if self.ended_tasks.set(&spec.withdrawn) {
+            self.repeats = REPEATS;
+        }
         if self.ended_tasks.retain(&peers) {
             self.events.push(Event::Withdrawn);
         }
@@ -109,6 +132,13 @@ impl Node {
         let is_fresh = self.detector.receive(envelope, arrived, now);
         if self.detector.needs_immediate_reply(envelope, now) {
             self.outbox.entry(envelope.sender).or_default().is_urgent = true;
+        }
+        let is_query = self.detector.take_reply_query(envelope, now);
+        if is_query || (is_fresh && envelope.is_query) {
+            let reply = self.outbox.entry(envelope.sender).or_default();
+            reply.has_state = true;
+            reply.is_query |= is_query;
+            reply.is_urgent |= envelope.is_urgent;
         }
         if !is_fresh {
             return;
@@ -158,6 +188,9 @@ impl Node {
     }
 
     fn update_marks(&mut self) {
+        if !self.detector.take_new_marks() {
+            return;
+        }
         let marks = self.detector.alive();
         for (&node, &alive) in &marks {
             // A new peer starts as alive, which needs no event.
@@ -194,12 +227,23 @@ impl Node {
             return;
         }
         self.next_round = now + INTERVAL;
-        for node in self.detector.monitored() {
+        for &node in self.detector.monitored() {
             self.outbox.entry(node).or_default().has_suspects = true;
         }
         // A stale node that boots must get these before its first claim, which follows after one lease.
         for (node, config) in self.leases.configs_for_stale_nodes() {
             self.outbox.entry(node).or_default().lease_parts.push(config);
+        }
+        for node in self.detector.take_queries(&self.partners, now) {
+            let outgoing = self.outbox.entry(node).or_default();
+            outgoing.has_state = true;
+            outgoing.is_query = true;
+        }
+        // The end of a suspicion is a change too.
+        let suspects = self.detector.suspected();
+        if suspects != self.suspects {
+            self.suspects = suspects;
+            self.repeats = self.repeats.max(REPEATS);
         }
         // The broadcast is part of a round, so that it needs no wake-up of its own.
         if self.repeats > 0 || now >= self.next_broadcast {
@@ -211,7 +255,16 @@ impl Node {
     }
 
     fn broadcast_state(&mut self) {
-        for node in self.detector.peers() {
+        let has_news = self.repeats > 0
+            || !self.suspects.is_empty()
+            || self.has_ended_tasks
+            || !self.announced.is_empty();
+        let receivers: Vec<u32> = if has_news {
+            self.detector.peers().collect()
+        } else {
+            self.detector.monitored().iter().copied().collect()
+        };
+        for node in receivers {
             let outgoing = self.outbox.entry(node).or_default();
             outgoing.has_state = true;
             outgoing.is_urgent |= self.repeats > 0;
@@ -254,6 +307,7 @@ impl Node {
                         is_urgent: outgoing.is_urgent
                             || envelope.ack_boot == 0
                             || parts.iter().any(is_about_lease),
+                        is_query: outgoing.is_query,
                         ..envelope
                     };
                     messages.push(Message { envelope, parts });
@@ -274,15 +328,12 @@ impl Node {
 
     /// Whether this node probes the peer itself.
     pub fn probes(&self, peer: u32) -> bool {
-        self.detector.monitored().any(|monitored| monitored == peer)
+        self.detector.monitored().contains(&peer)
     }
 
     /// The peers that are suspected or have missed recent probes.
     pub fn quiet(&self, now: Duration) -> Vec<u32> {
-        self.detector
-            .peers()
-            .filter(|peer| self.detector.is_quiet(*peer, now))
-            .collect()
+        self.detector.quiet(now)
     }
 
     /// Returns the peers with a broken path, by node index, each with the direction in which packets are

@@ -47,7 +47,7 @@ pub struct Probe {
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     /// The peers that are marked as dead but whose kernel still responds. Only their agent is down.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
-    /// The latest round-trip time of every peer that has responded. Updated after each round of probes.
+    /// The latest round-trip time of every peer that has responded. Updated at least every second.
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
     /// The status of each lease, by lease index.
     pub lease_statuses: watch::Receiver<Arc<BTreeMap<u32, LeaseStatus>>>,

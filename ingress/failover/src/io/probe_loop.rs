@@ -29,6 +29,8 @@ use crate::io::{clock, thread_priority};
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 /// The longest sleep while it is open whether a silent peer's host is up. Echo replies wake nobody.
 const ECHO_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often round-trip times are published once all peers have responded.
+const RTT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often path faults are published.
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -204,6 +206,7 @@ impl Prober {
         self.keys = spec.keys.clone();
         self.addresses = spec.peers.iter().map(|peer| (peer.index, peer.address)).collect();
         self.node.configure(spec, self.now);
+        self.next_rtt = self.now;
         self.has_changes = true;
     }
 
@@ -260,8 +263,11 @@ impl Prober {
         self.has_changes |= !events.is_empty();
         self.send(socket);
         if self.now >= self.next_rtt {
-            self.next_rtt = self.now + INTERVAL;
-            self.outputs.rtt.send_replace(Arc::new(self.node.rtt()));
+            let rtt = self.node.rtt();
+            // Readers wait for a peer's first response, but not for later times.
+            let is_complete = rtt.len() == self.node.alive().len();
+            self.next_rtt = self.now + if is_complete { RTT_INTERVAL } else { INTERVAL };
+            self.outputs.rtt.send_replace(Arc::new(rtt));
         }
         if self.now >= self.next_fault_check {
             self.next_fault_check = self.now + FAULT_CHECK_INTERVAL;

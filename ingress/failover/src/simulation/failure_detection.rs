@@ -61,16 +61,18 @@ fn send_only_node_is_marked() {
 
 #[test]
 fn both_ends_detect_direction_of_packet_loss() {
-    // Most nodes of the larger swarm do not probe each other.
     for count in [3, 18] {
         let mut sim = healthy_swarm(count, 1, 7000);
         assert!((1..=count).all(|index| sim.silences(index).is_empty()));
-        let last = count;
+        // In the larger swarm, the two ends do not probe each other.
+        let is_probed = |index: &u32| sim.machines[&1].node.probes(*index);
+        let last = (2..=count).find(|index| !is_probed(index)).unwrap_or(count);
+        let third = if last == 2 { 3 } else { 2 };
         sim.cut.insert((1, last));
         sim.run(ms(10_000));
         assert_eq!(sim.silences(1), BTreeMap::from([(last, Silence::Outbound)]));
         assert_eq!(sim.silences(last), BTreeMap::from([(1, Silence::Inbound)]));
-        assert!(sim.silences(2).is_empty());
+        assert!(sim.silences(third).is_empty());
         sim.cut.clear();
         sim.run(ms(3000));
         assert!((1..=count).all(|index| sim.silences(index).is_empty()));

@@ -139,7 +139,8 @@ pub struct Sim {
     pub now: Duration,
     pub machines: BTreeMap<u32, Machine>,
     in_flight: BTreeMap<(Duration, u64), (u32, Vec<u8>)>,
-    sent: u64,
+    /// The number of datagrams that have entered the network.
+    pub sent: u64,
     pub cut: BTreeSet<(u32, u32)>,
     /// Whether a cut link loses ARP too. Otherwise it loses only datagrams, as a firewall would.
     pub cuts_arp: bool,

@@ -83,7 +83,10 @@ proptest! {
             now += ms(wait);
             let receiver = 1;
             let hold_us = u32::MAX;
-            let envelope = Envelope { sender, receiver, boot, sequence, ack_boot, ack_sequence, hold_us, is_urgent: false };
+            let envelope = Envelope {
+                sender, receiver, boot, sequence, ack_boot, ack_sequence, hold_us,
+                is_urgent: false, is_query: false,
+            };
             if detector.receive(&envelope, now, now) {
                 detector.report(sender, &suspected, now);
             }

@@ -27,6 +27,7 @@ fn any_envelope() -> impl Strategy<Value = Envelope> {
         ack_sequence: long[3],
         hold_us: short[2],
         is_urgent: flags & 1 != 0,
+        is_query: flags & 2 != 0,
     })
 }
 
@@ -138,6 +139,7 @@ const ENVELOPE: Envelope = Envelope {
     ack_sequence: 6,
     hold_us: 7,
     is_urgent: true,
+    is_query: false,
 };
 
 /// The head of [`ENVELOPE`].
