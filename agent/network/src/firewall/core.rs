@@ -2,6 +2,7 @@
 
 pub(crate) mod alias_chains;
 pub(crate) mod bans;
+pub(crate) mod check_schedule;
 pub(crate) mod confined_host_ports;
 pub(crate) mod conntrack;
 pub(crate) mod docker_dns;

@@ -51,6 +51,15 @@ pub async fn ensure() -> Result<bool, ToolError> {
     Ok(has_docker_chain)
 }
 
+/// Whether iptables-legacy has a table. Without its kernel module, the lists of tables do not exist.
+pub fn has_legacy_tables() -> bool {
+    let has_tables = |list: &str| match std::fs::read(list) {
+        Ok(names) => !names.is_empty(),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    };
+    has_tables("/proc/net/ip_tables_names") || has_tables("/proc/net/ip6_tables_names")
+}
+
 /// Sets the IPv6 FORWARD policy to DROP, and adds Skep's accept rules. Call this before turning on
 /// forwarding, so that the host does not become an open router. Docker 28 does the same.
 ///

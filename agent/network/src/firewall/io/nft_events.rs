@@ -22,6 +22,7 @@ const RECV_BUFFER_SIZE: usize = 64 << 10;
 pub struct NftEvents {
     socket: AsyncFd<OwnedFd>,
     has_new_rules: bool,
+    has_events: bool,
 }
 
 impl NftEvents {
@@ -35,12 +36,18 @@ impl NftEvents {
         Ok(Self {
             socket: register_readable(socket)?,
             has_new_rules: true,
+            has_events: true,
         })
     }
 
     /// Whether another program may have added a rule since the last call.
     pub fn take_new_rules(&mut self) -> bool {
         std::mem::take(&mut self.has_new_rules)
+    }
+
+    /// Whether anything in nftables may have changed since the last call.
+    pub fn take_events(&mut self) -> bool {
+        std::mem::take(&mut self.has_events)
     }
 
     /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, because one
@@ -54,6 +61,7 @@ impl NftEvents {
         loop {
             let receive = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty())?);
             let received = self.socket.async_io(Interest::READABLE, receive).await;
+            self.has_events = true;
             self.has_new_rules |= match received {
                 Ok(length) => adds_foreign_rule(&datagram[..length]),
                 Err(_) => true,

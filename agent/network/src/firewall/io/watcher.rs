@@ -3,10 +3,10 @@
 //! firewalld zone of its interfaces, and turns `ip_forward` on. The reconciler restores the nftables table.
 //! Also reports whether the host has rules in `DOCKER-USER`.
 //!
-//! The kernel notifies this task when Skep's table or rules are flushed. The task also checks regularly,
-//! because it gets no event when dockerd creates a chain or when iptables-legacy changes a rule. Firewall
-//! commands are slow on a busy machine. They run in this separate task, so that they do not delay the network
-//! reconciler's handling of dead nodes.
+//! The kernel notifies this task when Skep's table or rules are flushed. Other changes, such as a new chain
+//! of dockerd, wait for the next regular check. `core/check_schedule.rs` skips that check if nothing has
+//! changed. Firewall commands are slow on a busy machine. They run in this separate task, so that they do not
+//! delay the network reconciler's handling of dead nodes.
 
 use std::future::pending;
 use std::io;
@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::NetworkError;
+use crate::firewall::core::check_schedule::{CheckSchedule, Signs};
 use crate::firewall::core::docker_user::DockerUser;
 use crate::firewall::io::nft_events::NftEvents;
 use crate::firewall::io::{firewalld, iptables, nftables};
@@ -63,9 +64,11 @@ pub async fn run(
     let mut tick = interval(CHECK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut events = NftEvents::open().inspect_err(log_events_error).ok();
+    let mut schedule = CheckSchedule::default();
     loop {
+        let mut is_requested = true;
         tokio::select! {
-            _ = tick.tick() => {}
+            _ = tick.tick() => is_requested = false,
             Ok(()) = ingress_address.changed() => {}
             result = wait_for_rule_loss(events.as_mut()) => match result {
                 Ok(()) => tick.reset_after(RECHECK_DELAY),
@@ -75,9 +78,23 @@ pub async fn run(
                 }
             },
         }
+        let signs = read_signs(&status.borrow(), events.as_mut());
+        if !schedule.take_due(is_requested, signs) {
+            continue;
+        }
         let address = *ingress_address.borrow_and_update();
         let has_new_rules = events.as_mut().is_none_or(NftEvents::take_new_rules);
         check(&status, address, has_new_rules).await;
+    }
+}
+
+fn read_signs(status: &FirewallStatus, events: Option<&mut NftEvents>) -> Signs {
+    Signs {
+        has_events: events.is_none_or(NftEvents::take_events),
+        has_legacy_tables: iptables::has_legacy_tables(),
+        has_problems: status.is_table_missing || !status.problems.is_empty(),
+        is_forwarding_ipv4: matches!(sysctl::is_forwarding(), Ok(true)),
+        is_forwarding_ipv6: sysctl::is_forwarding_ipv6(),
     }
 }
 
