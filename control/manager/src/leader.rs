@@ -55,6 +55,7 @@ use tokio::task::JoinSet;
 
 use crate::raft::group::Group;
 use crate::raft::propose::Proposer;
+use crate::raft::timing::LEASE;
 use consistency_check::Audit;
 use dispatcher::{Dispatcher, NodeEvent};
 use member_removal::Members;
@@ -66,6 +67,8 @@ const EVENT_QUEUE_CAPACITY: usize = 1024;
 /// timeout is longer than the leader lease, so that a short stall does not end every session.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between two checks of the lease while the lease cannot end sooner.
+const LONG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs this manager's leader loops. Idle while another manager leads.
 pub struct LeaderRunner {
@@ -169,8 +172,18 @@ impl LeaderRunner {
     }
 
     async fn wait_for_leadership_loss(&self) {
+        let mut leader = self.group.leader();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let outlasts_long_poll = self.group.has_quorum_within(LEASE - LONG_POLL_INTERVAL);
+            let pause = if outlasts_long_poll {
+                LONG_POLL_INTERVAL
+            } else {
+                POLL_INTERVAL
+            };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                Ok(()) = leader.changed() => {}
+            }
             if !self.group.has_quorum_within(QUORUM_LOSS_TIMEOUT) {
                 return;
             }
