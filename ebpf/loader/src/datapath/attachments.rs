@@ -79,11 +79,12 @@ impl Datapath {
 
     /// Finds programs that are no longer attached, so that the next [`Datapath::sync`] attaches them again. A
     /// program is lost if the qdisc of its tc filter is deleted, or if its interface is re-created with the
-    /// same index. Containers' interfaces are not checked.
+    /// same index. Containers' interfaces are not checked. Returns the number of lost programs.
     ///
     /// # Errors
     /// When the kernel refuses the check.
-    pub fn verify_attachments(&mut self) -> Result<(), DatapathError> {
+    pub fn verify_attachments(&mut self) -> Result<usize, DatapathError> {
+        let before = self.attached.len();
         let points = self
             .attached
             .iter()
@@ -94,7 +95,7 @@ impl Datapath {
                 self.attached.remove(&point);
             }
         }
-        Ok(())
+        Ok(before - self.attached.len())
     }
 
     /// Attaches the missing programs, and adds failures to the report.

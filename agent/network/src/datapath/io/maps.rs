@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_ebpf_loader::{Datapath, DatapathConfig, DatapathError, FlowRoutes, Protocol, Tables, max_flows};
+use skep_ebpf_loader::{
+    Datapath, DatapathConfig, DatapathError, FlowRoutes, Protocol, SyncReport, Tables, max_flows,
+};
 use skep_failover::DEFAULT_PORT as PROBE_PORT;
 use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
 use tokio::sync::watch;
@@ -21,11 +23,16 @@ use crate::links::io::node_links::NodeLinks;
 use crate::policy::io::dns_observer::DnsObserver;
 use crate::{NetworkConfig, NetworkError};
 
+/// After a sync that had nothing to do, this many syncs with the same inputs are skipped. A sync compares all
+/// tables. With the same inputs, it only retries a failed clean-up after an upgrade.
+const MAX_SKIPS: u32 = 11;
+
 /// The loaded programs and their maps. All methods need a multi-threaded runtime.
 pub struct DataPlane {
     datapath: Datapath,
     /// The interfaces for which the programs were loaded.
     links: NodeLinks,
+    skips_left: u32,
     /// Triggers `mesh/io/flow_announcer.rs`, which announces the open flows whose task the load balancer
     /// would no longer choose.
     routes: watch::Sender<Arc<FlowRoutes>>,
@@ -45,6 +52,7 @@ impl DataPlane {
             dns_observer: Arc::new(DnsObserver::new(datapath.resolved_addresses()?)),
             datapath,
             links,
+            skips_left: 0,
             alive: BTreeMap::new(),
             older_connections: OlderConnections::default(),
         })
@@ -81,10 +89,19 @@ impl DataPlane {
     /// Finds the programs that are no longer attached, so that the next [`Self::sync`] attaches them again.
     pub fn verify_attachments(&mut self, problems: &mut Problems) {
         let verified = block_in_place(|| self.datapath.verify_attachments());
+        if !matches!(verified, Ok(0)) {
+            self.invalidate();
+        }
         problems.extend(verified.err().map(|error| error.to_string()));
     }
 
-    /// Writes `tables` to the maps, and attaches the programs.
+    /// Records that an input of [`Self::sync`] may have changed.
+    pub fn invalidate(&mut self) {
+        self.skips_left = 0;
+    }
+
+    /// Writes `tables` to the maps, and attaches the programs. Call [`Self::invalidate`] first, unless the
+    /// inputs are unchanged.
     ///
     /// # Errors
     /// When a map cannot be written, or a container's interface gets no program.
@@ -95,6 +112,10 @@ impl DataPlane {
         links: &Links,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
+        if self.skips_left > 0 {
+            self.skips_left -= 1;
+            return Ok(());
+        }
         if let Err(error) = block_in_place(|| self.dns_observer.prepare_for(&tables.policy)) {
             problems.push(format!(
                 "cannot allow the addresses that services resolved before their egress rules: {error}"
@@ -103,6 +124,9 @@ impl DataPlane {
         let synced = block_in_place(|| self.datapath.sync(tables));
         // A failed sync may still have changed the rows, for example if only the IPv6 programs failed.
         let report = synced.inspect_err(|_| self.routes.send_modify(|_| {}))?;
+        if report == SyncReport::default() {
+            self.skips_left = MAX_SKIPS;
+        }
         // When a dead node returns, the load balancer chooses its tasks again. Open flows that went to other
         // tasks meanwhile would be misrouted, so the other nodes must be told where they are.
         let has_liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != *alive;

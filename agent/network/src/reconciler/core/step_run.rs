@@ -90,6 +90,11 @@ impl StepRun {
         self.changed.contains(&input)
     }
 
+    /// Whether `input` is the only reason for this run.
+    pub fn has_only_changed(&self, input: Input) -> bool {
+        self.has_changed(input) && self.changed.len() == 1
+    }
+
     /// Writes an output. The steps that read it run only if it differs.
     pub fn write<T: PartialEq>(&mut self, output: &mut Value<T>, value: T) {
         self.check(self.spec.outputs, output.input);

@@ -325,6 +325,9 @@ impl NetworkReconciler {
 
     async fn maps(&mut self, run: &mut StepRun) -> StepResult {
         let data_plane = &mut self.features.data_plane;
+        if !run.has_only_changed(Input::Timer) {
+            data_plane.invalidate();
+        }
         if run.has_changed(Input::Timer) {
             data_plane.verify_attachments(&mut run.problems);
         }
