@@ -7,16 +7,20 @@ pub fn diff<K: Ord + Copy, V: PartialEq + Copy>(
     actual: &BTreeMap<K, V>,
     desired: &BTreeMap<K, V>,
 ) -> (Vec<(K, V)>, Vec<K>) {
-    let written = desired
-        .iter()
-        .filter(|(k, v)| actual.get(k) != Some(v))
-        .map(|(k, v)| (*k, *v))
-        .collect();
-    let removed = actual
-        .keys()
-        .filter(|k| !desired.contains_key(k))
-        .copied()
-        .collect();
+    let mut written = Vec::new();
+    let mut removed = Vec::new();
+    // Both maps are sorted, so one pass over them replaces a lookup for each entry.
+    let mut actual = actual.iter().peekable();
+    for (key, value) in desired {
+        while let Some((old, _)) = actual.next_if(|(old, _)| *old < key) {
+            removed.push(*old);
+        }
+        let old = actual.next_if(|(old, _)| *old == key);
+        if old.is_none_or(|(_, old)| old != value) {
+            written.push((*key, *value));
+        }
+    }
+    removed.extend(actual.map(|(old, _)| *old));
     (written, removed)
 }
 

@@ -18,6 +18,7 @@ mod compose;
 mod entry;
 mod name_servers;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -37,10 +38,22 @@ use crate::policy::core::rules::{self, Isolation};
 /// Docker's embedded resolver, in each container that is on a user-defined network.
 pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
-/// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local
-/// containers, by address.
+/// Like [`table_with_endpoints`], with the endpoints as they are assigned.
+#[cfg(test)]
 pub fn table(assignments: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
-    let builder = TableBuilder::new(assignments, namespaces);
+    let endpoints = Vec::from_iter(assignments.endpoints.values().map(Cow::Borrowed));
+    table_with_endpoints(assignments, &endpoints, namespaces)
+}
+
+/// Builds the table for a node with these assignments. Names resolve to `endpoints`. `namespaces` are the
+/// network namespaces of local containers, by address.
+pub fn table_with_endpoints(
+    assignments: &Assignments,
+    endpoints: &[Cow<'_, EndpointAssignment>],
+    namespaces: &BTreeMap<IpAddr, PathBuf>,
+) -> Table {
+    let endpoints: Vec<&EndpointAssignment> = endpoints.iter().map(|endpoint| &**endpoint).collect();
+    let builder = TableBuilder::new(assignments, &endpoints, namespaces);
     let mut table = Table::default();
     for network in assignments.networks.values().filter(|network| !network.ingress) {
         table
@@ -95,7 +108,11 @@ struct Container<'a> {
 }
 
 impl<'a> TableBuilder<'a> {
-    fn new(assignments: &'a Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
+    fn new(
+        assignments: &'a Assignments,
+        all_endpoints: &[&'a EndpointAssignment],
+        namespaces: &BTreeMap<IpAddr, PathBuf>,
+    ) -> Self {
         let mut containers: BTreeMap<String, Container> = BTreeMap::new();
         // Find the DNS clients in the task assignments, not in the endpoints: a task sends queries from its
         // start to its end, but has an endpoint only while it runs. Ended tasks are omitted, because their
@@ -150,9 +167,9 @@ impl<'a> TableBuilder<'a> {
             services.entry(&service.network_id).or_default().push(service);
         }
         let mut endpoints: BTreeMap<&NetworkId, Vec<_>> = BTreeMap::new();
-        for endpoint in assignments
-            .endpoints
-            .values()
+        for endpoint in all_endpoints
+            .iter()
+            .copied()
             .filter(|endpoint| !endpoint.draining || endpoint.resolves_early)
         {
             endpoints.entry(&endpoint.network_id).or_default().push(endpoint);

@@ -5,6 +5,7 @@
 //! whose agent is down but whose kernel still responds. If it has none of those either, its virtual IP leads
 //! to the starting tasks that DNS already has.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -45,19 +46,37 @@ impl<'a> Backends<'a> {
         backends
     }
 
-    /// Returns a copy of the assignments for DNS and the gateway. In the copy, endpoints that get no new
-    /// connections are marked as draining.
-    pub fn effective_assignments(&self) -> Assignments {
-        let mut assignments = self.assignments.clone();
+    /// Returns the endpoints for DNS, in the order of the assignments. Endpoints that get no new connections
+    /// are marked as draining. Only the endpoints that differ from their assignment are copied.
+    pub fn effective_endpoints(&self) -> Vec<Cow<'a, EndpointAssignment>> {
         let is_chosen = self.backend_filter();
-        for endpoint in assignments.endpoints.values_mut() {
+        let mut endpoints = Vec::new();
+        for assigned in self.assignments.endpoints.values() {
+            let mut endpoint = Cow::Borrowed(assigned);
             // Ignore whether the managers mark a standalone container on this node as draining. This node's
             // own state is more recent than theirs.
-            if self.assignments.attachments.contains_key(endpoint.id.as_str()) {
-                endpoint.draining = false;
+            if self.assignments.attachments.contains_key(assigned.id.as_str()) {
+                endpoint.to_mut().draining = false;
             }
-            endpoint.draining = !is_chosen(endpoint);
-            endpoint.resolves_early = endpoint.resolves_early && self.is_reachable(endpoint);
+            let draining = !is_chosen(endpoint.as_ref());
+            let resolves_early = assigned.resolves_early && self.is_reachable(assigned);
+            if (draining, resolves_early) != (endpoint.draining, endpoint.resolves_early) {
+                let changed = endpoint.to_mut();
+                changed.draining = draining;
+                changed.resolves_early = resolves_early;
+            }
+            endpoints.push(endpoint);
+        }
+        endpoints
+    }
+
+    /// Returns a copy of the assignments for the gateway, with the [`Self::effective_endpoints`].
+    pub fn effective_assignments(&self) -> Assignments {
+        let mut assignments = self.assignments.clone();
+        for (endpoint, effective) in assignments.endpoints.values_mut().zip(self.effective_endpoints()) {
+            if let Cow::Owned(effective) = effective {
+                *endpoint = effective;
+            }
         }
         for on_host in assignments
             .exposed

@@ -345,7 +345,11 @@ impl NetworkReconciler {
     fn dns(&mut self, run: &StepRun) {
         let backends = self.values.backends(run);
         let namespaces = container_table::namespaces(backends.locals);
-        let mut table = container_table::table(&backends.effective_assignments(), &namespaces);
+        let mut table = container_table::table_with_endpoints(
+            backends.assignments,
+            &backends.effective_endpoints(),
+            &namespaces,
+        );
         let local = &self.values.uplinks.read(run).other_addresses;
         let gwbridge = self.values.gwbridge.read(run).as_ref().map(|entry| entry.address);
         own_addresses::exclude(&mut table, backends.assignments, local, gwbridge);
