@@ -9,6 +9,7 @@ pub mod plan;
 pub mod replacement_address;
 pub mod role;
 pub mod self_report;
+pub mod spare_assignments;
 pub mod stale_files;
 pub mod task_error;
 pub mod task_reports;

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
+use crate::core::spare_assignments::SpareAssignments;
 use crate::core::task_reports::SentStatuses;
 use crate::io::seen_raft_index::SeenIndexFile;
 use crate::reverse_tunnel::TunnelOpener;
@@ -85,6 +86,7 @@ pub struct Setup {
 struct Session {
     channels: Channels,
     storage: Storage,
+    spare: SpareAssignments,
     seen_index: SeenIndexFile,
     logs: LogStreamer,
     tunnels: TunnelOpener,
@@ -113,6 +115,7 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
             ..NodeStatus::default()
         },
         channels,
+        spare: SpareAssignments::default(),
         seen_index,
         logs: setup.logs,
         tunnels: setup.tunnels,
@@ -161,6 +164,7 @@ impl Session {
                 Ok(()) = statuses.changed() => self.report_tasks(&client).await,
                 Ok(()) = applied.changed() => self.acknowledge(&client).await,
                 _ = resend.tick() => {
+                    self.spare.release();
                     self.storage.check().await;
                     self.reported.forget_unconfirmed(&self.channels.desired.borrow().assignments);
                     self.report_tasks(&client).await
@@ -188,7 +192,7 @@ impl Session {
                 self.acknowledge(client).await?;
             }
             SessionEvent::Assignments(message) => {
-                let updated = self.channels.desired.borrow().apply(&message);
+                let updated = self.spare.apply(&self.channels.desired.borrow(), &message);
                 self.apply_assignments(updated.map_err(|error| error.to_string())?)
                     .await;
                 self.report_tasks(client).await?;

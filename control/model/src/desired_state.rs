@@ -41,6 +41,18 @@ impl DesiredState {
     /// [`IndexMismatch`] if an INCREMENTAL message applies to another Raft index than this state's, or
     /// arrives before the first COMPLETE message.
     pub fn apply(&self, message: &AssignmentsMessage) -> Result<DesiredState, IndexMismatch> {
+        self.apply_to_copy(message, || (*self.assignments).clone())
+    }
+
+    /// Like [`Self::apply`], but gets the copy of the current assignments from `copy`, if it needs one.
+    ///
+    /// # Errors
+    /// See [`Self::apply`].
+    pub fn apply_to_copy(
+        &self,
+        message: &AssignmentsMessage,
+        copy: impl FnOnce() -> Assignments,
+    ) -> Result<DesiredState, IndexMismatch> {
         let complete = message.kind == AssignmentsKind::Complete;
         if !complete && (!self.complete || message.applies_to != self.index) {
             return Err(IndexMismatch {
@@ -51,7 +63,7 @@ impl DesiredState {
         let mut assignments = match complete {
             true if message.keeps_peers => self.assignments.cached_peers(),
             true => Assignments::default(),
-            false => (*self.assignments).clone(),
+            false => copy(),
         };
         assignments.apply(&message.changes);
         // A new session resends all shards of the deny list. Reuse the allocation of each unchanged shard, so
