@@ -12,7 +12,7 @@ use skep_manager::{
     Credentials, Manager, NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle,
 };
 use skep_model::desired_state::{DesiredState, Statuses};
-use skep_model::{Managers, NodeDescription};
+use skep_model::{AssignmentChanges, AssignmentsKind, Managers, NodeDescription};
 use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -193,7 +193,9 @@ impl Session {
             }
             SessionEvent::Assignments(message) => {
                 let updated = self.spare.apply(&self.channels.desired.borrow(), &message);
-                self.apply_assignments(updated.map_err(|error| error.to_string())?)
+                let updated = updated.map_err(|error| error.to_string())?;
+                let is_incremental = message.kind == AssignmentsKind::Incremental;
+                self.apply_assignments(updated, is_incremental.then_some(message.changes))
                     .await;
                 self.report_tasks(client).await?;
             }
@@ -211,8 +213,8 @@ impl Session {
 
     /// Stores the new assignments, then publishes them. Storing comes first, so that a crash loses nothing
     /// that the node has acted on.
-    async fn apply_assignments(&mut self, desired: DesiredState) {
-        self.storage.store(&desired).await;
+    async fn apply_assignments(&mut self, desired: DesiredState, changes: Option<AssignmentChanges>) {
+        self.storage.store(&desired, changes).await;
         if let Some(mut managers) = desired.managers() {
             // Add the current address of this node's own manager. The assignments may still list an old
             // address.

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use skep_host::error_format::chain;
 use skep_host::io::system;
-use skep_model::DenyList;
+use skep_model::AssignmentChanges;
 use skep_model::desired_state::DesiredState;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 use crate::core::self_report::Component;
-use crate::io::assignment_cache::AssignmentCache;
+use crate::io::assignment_cache::{AssignmentCache, ChangesFile};
 use crate::state::SelfReporter;
 
 /// The timeout for a write. A busy disk may take this long.
@@ -28,8 +28,10 @@ pub struct Storage {
     state_dir: PathBuf,
     /// The newest assignments that are not on disk yet.
     unwritten: Option<DesiredState>,
-    /// See [`AssignmentCache::store_changes`]. A write takes this value, and returns it when it finishes.
-    deny_file: DenyList,
+    /// The changes that lead from the last write to `unwritten`, if they are known.
+    changes: Option<AssignmentChanges>,
+    /// See [`AssignmentCache::store_changes`]. A write takes this value, and returns it if it succeeds.
+    changes_file: Option<ChangesFile>,
     /// The write in flight. There is at most one, even if the disk hangs.
     job: Option<JoinHandle<WriteOutcome>>,
     is_stalled: bool,
@@ -39,7 +41,7 @@ pub struct Storage {
 
 struct WriteOutcome {
     unwritten: Option<DesiredState>,
-    deny_file: DenyList,
+    changes_file: Option<ChangesFile>,
     problem: Option<String>,
 }
 
@@ -48,7 +50,8 @@ impl Storage {
         Storage {
             state_dir: state_dir.to_path_buf(),
             unwritten: None,
-            deny_file: DenyList::new(),
+            changes: None,
+            changes_file: None,
             job: None,
             is_stalled: false,
             reporter,
@@ -57,8 +60,10 @@ impl Storage {
     }
 
     /// Writes the assignments to disk. Call this before acting on the assignments, so that they survive a
-    /// crash. A failed write is retried by `check`.
-    pub async fn store(&mut self, desired: &DesiredState) {
+    /// crash. A failed write is retried by `check`. `changes` lead from the previous call's assignments to
+    /// these, and are `None` for a complete set.
+    pub async fn store(&mut self, desired: &DesiredState, changes: Option<AssignmentChanges>) {
+        self.changes = changes.filter(|_| self.unwritten.is_none());
         self.unwritten = Some(desired.clone());
         self.check().await;
     }
@@ -69,10 +74,10 @@ impl Storage {
             let job = self.job.get_or_insert_with(|| {
                 let state_dir = self.state_dir.clone();
                 let desired = self.unwritten.take();
-                let deny_file = std::mem::take(&mut self.deny_file);
+                let (changes, changes_file) = (self.changes.take(), self.changes_file.take());
                 let was_low = self.reporter.problem(Component::Storage).is_some();
                 self.writes
-                    .spawn_blocking(move || write(&state_dir, desired, deny_file, was_low))
+                    .spawn_blocking(move || write(&state_dir, desired, changes, changes_file, was_low))
             });
             let limit = if self.is_stalled {
                 STALLED_WRITE_TIMEOUT
@@ -89,7 +94,7 @@ impl Storage {
             };
             (self.job, self.is_stalled) = (None, false);
             let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-            self.deny_file = done.deny_file;
+            self.changes_file = done.changes_file;
             let is_stuck = done.unwritten.is_some();
             self.unwritten = self.unwritten.take().or(done.unwritten);
             self.report_problem(done.problem);
@@ -118,13 +123,18 @@ fn describe_dir(state_dir: &Path) -> String {
 fn write(
     state_dir: &Path,
     desired: Option<DesiredState>,
-    mut deny_file: DenyList,
+    changes: Option<AssignmentChanges>,
+    mut changes_file: Option<ChangesFile>,
     was_low: bool,
 ) -> WriteOutcome {
     let cache = AssignmentCache::new(state_dir);
-    let failed = desired
-        .as_ref()
-        .and_then(|desired| cache.store_changes(desired, &mut deny_file).err());
+    let mut failed = None;
+    if let Some(desired) = &desired {
+        match cache.store_changes(desired, changes_file.take().zip(changes)) {
+            Ok(next) => changes_file = next,
+            Err(error) => failed = Some(error),
+        }
+    }
     let shortage = match system::disk_space(state_dir) {
         Ok(space) => space
             .shortage(was_low)
@@ -133,7 +143,7 @@ fn write(
     };
     WriteOutcome {
         unwritten: desired.filter(|_| failed.is_some()),
-        deny_file,
+        changes_file,
         problem: shortage.or(failed.map(|error| chain(&error))),
     }
 }
@@ -160,9 +170,9 @@ mod tests {
         let channels = MemberChannels::for_tests();
         let problem = || channels.problem(Component::Storage);
         let mut storage = Storage::new(&state_dir, channels.reporter(), channels.writes.clone());
-        storage.store(&set(1)).await;
+        storage.store(&set(1), None).await;
         assert!(problem().unwrap().contains("cannot be used"), "{:?}", problem());
-        storage.store(&set(2)).await;
+        storage.store(&set(2), None).await;
         storage.check().await;
         assert!(problem().is_some());
         std::fs::create_dir(&state_dir).unwrap();
@@ -183,7 +193,7 @@ mod tests {
             let channels = MemberChannels::for_tests();
             let writes = channels.writes.clone();
             let mut storage = Storage::new(dir.path(), channels.reporter(), writes.clone());
-            assert!(storage.store(&set(1)).now_or_never().is_none());
+            assert!(storage.store(&set(1), None).now_or_never().is_none());
             drop(storage);
             writes.close();
             assert!(writes.wait().now_or_never().is_none());

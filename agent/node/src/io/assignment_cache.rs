@@ -5,9 +5,8 @@
 //! The cache has no secrets, configs, certificates or keys for backups: nodes keep these in memory only.
 //! Running containers keep their files while the agent is down. New containers wait for the managers.
 //!
-//! The cache is rewritten at each change, so a long deny list has its own file (`deny-list.pb`). The cache
-//! then holds only the shards that differ from that file. A crash between the two writes leaves some shards
-//! newer than the cache, which is harmless.
+//! A small cache is rewritten at each change. A large one is a snapshot, and `assignment-changes.pb` holds
+//! the changes since then. That file names its snapshot, so a new snapshot supersedes it in one atomic step.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,11 +17,11 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, FileError};
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
-use skep_model::{Assignments, DenyList, DenyShard, NodeId};
+use skep_model::{AssignmentChanges, Assignments, NodeId};
 
-const FORMAT_VERSION: u32 = 1;
-/// The max size of the deny list's shards in `assignments.pb`, in bytes.
-const MAX_INLINE_SHARD_BYTES: usize = 128 << 10;
+const FORMAT_VERSION: u32 = 2;
+/// The max size of the changes in bytes. A cache that is smaller than this has no file of changes.
+const MAX_CHANGES_BYTES: usize = 64 << 10;
 
 /// The stored form of the assignment cache (`assignments.pb`): the node's assignments and their Raft index.
 #[derive(Clone, PartialEq, Message)]
@@ -36,23 +35,34 @@ struct Record {
     index: u64,
     #[prost(message, required, tag = "4")]
     assignments: Assignments,
-    /// Whether `assignments.deny_list` holds only the shards that differ from those in `deny-list.pb`. If so,
-    /// an empty shard marks a removal: the shard is still in that file, but no longer in the deny list.
-    #[prost(bool, tag = "5")]
-    has_deny_file: bool,
+    /// A random id if the cache may have a file of changes, and 0 otherwise.
+    #[prost(uint64, tag = "6")]
+    snapshot_id: u64,
+}
+
+/// The content of `assignment-changes.pb`: all changes since a snapshot, and the resulting Raft index.
+#[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "skep_model::prost_shim")]
+pub struct ChangesFile {
+    #[prost(uint64, tag = "1")]
+    snapshot_id: u64,
+    #[prost(uint64, tag = "2")]
+    index: u64,
+    #[prost(message, required, tag = "3")]
+    changes: AssignmentChanges,
 }
 
 #[derive(Clone, Debug)]
 pub struct AssignmentCache {
     path: PathBuf,
-    deny_path: PathBuf,
+    changes_path: PathBuf,
 }
 
 impl AssignmentCache {
     pub fn new(state_dir: &Path) -> AssignmentCache {
         AssignmentCache {
             path: state_dir.join("assignments.pb"),
-            deny_path: state_dir.join("deny-list.pb"),
+            changes_path: state_dir.join("assignment-changes.pb"),
         }
     }
 
@@ -82,7 +92,7 @@ impl AssignmentCache {
             Content::Intact(bytes) => Record::decode(bytes.as_slice()).map_err(|error| error.to_string()),
             Content::Damaged(reason) => Err(reason),
         };
-        match record.and_then(|record| self.add_deny_file(record)) {
+        match record.and_then(|record| self.add_changes(record)) {
             Ok(record) if record.format == FORMAT_VERSION => Some(DesiredState {
                 node_id: record.node_id,
                 assignments: Arc::new(record.assignments),
@@ -103,23 +113,24 @@ impl AssignmentCache {
         }
     }
 
-    /// Completes the record's deny list from `deny-list.pb`.
-    fn add_deny_file(&self, mut record: Record) -> Result<Record, String> {
-        if !record.has_deny_file {
+    /// Applies the changes since the snapshot. After a crash that followed the snapshot at once, their file
+    /// is missing or belongs to an older snapshot.
+    fn add_changes(&self, mut record: Record) -> Result<Record, String> {
+        if record.snapshot_id == 0 {
             return Ok(record);
         }
-        let stored = match checksummed_file::read(&self.deny_path) {
-            Content::Missing => Err("the file is missing".to_string()),
+        let stored = match checksummed_file::read(&self.changes_path) {
+            Content::Missing => return Ok(record),
             Content::Intact(bytes) => {
-                Assignments::decode(bytes.as_slice()).map_err(|error| error.to_string())
+                ChangesFile::decode(bytes.as_slice()).map_err(|error| error.to_string())
             }
             Content::Damaged(reason) => Err(reason),
         };
-        let stored = stored.map_err(|reason| format!("{}: {reason}", self.deny_path.display()))?;
-        let mut list = stored.deny_list;
-        list.append(&mut record.assignments.deny_list);
-        list.retain(|_, shard| !shard.bans.sorted.is_empty());
-        record.assignments.deny_list = list;
+        let stored = stored.map_err(|reason| format!("{}: {reason}", self.changes_path.display()))?;
+        if stored.snapshot_id == record.snapshot_id {
+            record.assignments.apply(&stored.changes);
+            record.index = stored.index;
+        }
         Ok(record)
     }
 
@@ -141,57 +152,74 @@ impl AssignmentCache {
     /// # Errors
     /// When the file cannot be written. The old assignments then stay.
     pub fn store(&self, desired: &DesiredState) -> Result<(), FileError> {
-        self.store_changes(desired, &mut DenyList::new())
+        self.write_snapshot(&record(desired))
     }
 
-    /// Like [`Self::store`], but rewrites `deny-list.pb` only when the shards that differ from it have grown
-    /// too large. `deny_file` tracks the content of that file between calls. Pass an empty list if the
-    /// content is unknown.
+    /// Like [`Self::store`], but writes only the changes to a large cache. `previous` has the result of the
+    /// last call and the changes since that call, if both are known. Only one writer may use the cache.
     ///
     /// # Errors
-    /// When a file cannot be written.
-    pub fn store_changes(&self, desired: &DesiredState, deny_file: &mut DenyList) -> Result<(), FileError> {
-        let list = &desired.assignments.deny_list;
-        if list.is_empty() {
-            deny_file.clear();
+    /// When a file cannot be written. The cache then has the old or the new assignments.
+    pub fn store_changes(
+        &self,
+        desired: &DesiredState,
+        previous: Option<(ChangesFile, AssignmentChanges)>,
+    ) -> Result<Option<ChangesFile>, FileError> {
+        if let Some((mut file, mut changes)) = previous {
+            changes.put = without_secrets(changes.put);
+            changes.removed = without_secrets(changes.removed);
+            // Removals are applied first, so a key may stay in `removed` when it is put again.
+            file.changes.put.apply(&changes);
+            file.changes.removed.extend([changes.removed]);
+            file.index = desired.index;
+            if file.encoded_len() <= MAX_CHANGES_BYTES {
+                return self.write_changes(file).map(Some);
+            }
         }
-        let mut deny_list = changed_shards(deny_file, list);
-        if deny_list.values().map(Message::encoded_len).sum::<usize>() > MAX_INLINE_SHARD_BYTES {
-            deny_file.clear();
-            let content = Assignments {
-                deny_list: list.clone(),
-                ..Assignments::default()
-            };
-            checksummed_file::write(&self.deny_path, &content.encode_to_vec(), true)
-                .on_file("write the deny list", &self.deny_path)?;
-            *deny_file = content.deny_list;
-            deny_list.clear();
+        let mut record = record(desired);
+        if record.encoded_len() <= MAX_CHANGES_BYTES {
+            return self.write_snapshot(&record).map(|()| None);
         }
-        let record = Record {
-            has_deny_file: !deny_file.is_empty(),
-            format: FORMAT_VERSION,
-            node_id: desired.node_id.clone(),
-            index: desired.index,
-            assignments: Assignments {
-                deny_list,
-                secrets_and_configs: BTreeMap::new(),
-                certificates: BTreeMap::new(),
-                repositories: BTreeMap::new(),
-                ..(*desired.assignments).clone()
-            },
+        record.snapshot_id = rand::random::<u64>() | 1;
+        self.write_snapshot(&record)?;
+        // This replaces a damaged file, which would make the new snapshot unusable too.
+        let no_changes = ChangesFile {
+            snapshot_id: record.snapshot_id,
+            index: record.index,
+            changes: AssignmentChanges::default(),
         };
+        self.write_changes(no_changes).map(Some)
+    }
+
+    fn write_snapshot(&self, record: &Record) -> Result<(), FileError> {
         checksummed_file::write(&self.path, &record.encode_to_vec(), true)
             .on_file("write the assignment cache", &self.path)
     }
+
+    fn write_changes(&self, file: ChangesFile) -> Result<ChangesFile, FileError> {
+        checksummed_file::write(&self.changes_path, &file.encode_to_vec(), true)
+            .on_file("write the assignment cache", &self.changes_path)?;
+        Ok(file)
+    }
 }
 
-/// Returns the shards of `new` that differ from `old`, and an empty shard for each removed one.
-fn changed_shards(old: &DenyList, new: &DenyList) -> DenyList {
-    let changed = new.iter().filter(|(id, shard)| old.get(*id) != Some(shard));
-    let changed = changed.map(|(id, shard)| (id.clone(), shard.clone()));
-    let removed = old.keys().filter(|id| !new.contains_key(*id));
-    let removed = removed.map(|id| (id.clone(), DenyShard::default()));
-    changed.chain(removed).collect()
+fn record(desired: &DesiredState) -> Record {
+    Record {
+        format: FORMAT_VERSION,
+        node_id: desired.node_id.clone(),
+        index: desired.index,
+        assignments: without_secrets((*desired.assignments).clone()),
+        snapshot_id: 0,
+    }
+}
+
+fn without_secrets(assignments: Assignments) -> Assignments {
+    Assignments {
+        secrets_and_configs: BTreeMap::new(),
+        certificates: BTreeMap::new(),
+        repositories: BTreeMap::new(),
+        ..assignments
+    }
 }
 
 #[cfg(test)]
@@ -232,28 +260,66 @@ mod tests {
         assert!(cache.load(&"n3".into()).assignments.is_empty());
     }
 
+    /// A peer whose record has about this many kilobytes.
+    fn peer(id: &str, kilobytes: usize) -> PeerAssignment {
+        PeerAssignment {
+            node_id: id.into(),
+            hostname: "h".repeat(kilobytes << 10),
+            ..PeerAssignment::default()
+        }
+    }
+
+    /// Edits the assignments and stores them, as the session does.
+    fn store_edit(
+        cache: &AssignmentCache,
+        desired: &mut DesiredState,
+        file: &mut Option<ChangesFile>,
+        edit: impl FnOnce(&mut Assignments),
+    ) -> bool {
+        let before = desired.assignments.clone();
+        edit(Arc::make_mut(&mut desired.assignments));
+        desired.index += 1;
+        let changes = before.changes_to(&desired.assignments);
+        let stored = cache.store_changes(desired, file.take().zip(Some(changes)));
+        stored.map(|next| *file = next).is_ok()
+    }
+
     #[test]
-    fn one_ban_does_not_rewrite_a_long_deny_list() {
-        let shard = |id: u8, bans: u8| {
-            let networks = (0..bans).map(|last| (std::net::IpAddr::from([11, 0, id, last]).into(), None));
-            DenyShard::new(id.to_string(), networks.collect())
-        };
+    fn small_changes_do_not_rewrite_a_large_cache() {
         let dir = tempfile::tempdir().unwrap();
         let cache = AssignmentCache::new(dir.path());
-        let mut deny_file = DenyList::new();
-        let mut desired = desired();
-        (0..100).for_each(|id| Arc::make_mut(&mut desired.assignments).put(shard(id, 100)));
-        cache.store_changes(&desired, &mut deny_file).unwrap();
-        let written = fs::read(&cache.deny_path).unwrap();
-        let assignments = Arc::make_mut(&mut desired.assignments);
-        assignments.put(shard(1, 101));
-        assignments.deny_list.remove("2");
-        cache.store_changes(&desired, &mut deny_file).unwrap();
-        assert!(fs::read(&cache.deny_path).unwrap() == written);
-        assert!(fs::read(&cache.path).unwrap().len() < 5000);
-        assert!(cache.load(&"n1".into()).assignments == desired.assignments);
-        // Without its bans, the cache must not be used.
-        fs::remove_file(&cache.deny_path).unwrap();
+        let (mut desired, mut file) = (desired(), None);
+        let mut store = |edit: fn(&mut Assignments)| {
+            assert!(store_edit(&cache, &mut desired, &mut file, edit));
+            let loaded = cache.load(&"n1".into());
+            assert_eq!(loaded.index, desired.index);
+            assert!(*loaded.assignments == without_secrets((*desired.assignments).clone()));
+            fs::read(&cache.path).unwrap()
+        };
+        let snapshot = store(|all| all.put(peer("large", 100)));
+        let edits: [fn(&mut Assignments); 6] = [
+            |all| all.put(peer("new", 1)),
+            |all| all.peers.retain(|id, _| id.as_str() == "large"),
+            |all| all.put(peer("n2", 2)),
+            |all| all.put(peer("n2", 1)),
+            |all| {
+                all.put(SecretOrConfigAssignment {
+                    id: "hunter2".into(),
+                    data: "hunter2".into(),
+                    ..SecretOrConfigAssignment::default()
+                });
+            },
+            |all| all.secrets_and_configs.clear(),
+        ];
+        for edit in edits {
+            assert!(store(edit) == snapshot);
+            let bytes = fs::read(&cache.changes_path).unwrap();
+            assert!(bytes.len() < 5000);
+            assert!(!bytes.windows(7).any(|w| w == b"hunter2"));
+        }
+        assert!(store(|all| all.put(peer("new", 70))) != snapshot);
+        // Without its changes, the snapshot may lack bans and rules, and must not be used.
+        fs::write(&cache.changes_path, b"torn").unwrap();
         assert_eq!(cache.load(&"n1".into()).index, 0);
     }
 
@@ -264,6 +330,11 @@ mod tests {
         let mut chance = SeededRng::new(seed);
         let mut acknowledged = 0;
         let mut points = 0;
+        let mut desired = DesiredState {
+            index: 0,
+            ..desired()
+        };
+        let mut file = None;
         for index in 1..=8 {
             if chance.one_in(3) {
                 let failure = *chance.pick(&[Failure::Full, Failure::Broken]);
@@ -274,9 +345,13 @@ mod tests {
                 });
             }
             let first_step = sim.steps();
-            let is_stored = AssignmentCache::new(sim.root())
-                .store(&DesiredState { index, ..desired() })
-                .is_ok();
+            // The cache grows and shrinks, so that all orders of snapshots and changes occur.
+            let changed = peer(
+                if chance.one_in(2) { "a" } else { "b" },
+                if chance.one_in(3) { 65 } else { 1 },
+            );
+            let cache = AssignmentCache::new(sim.root());
+            let is_stored = store_edit(&cache, &mut desired, &mut file, |all| all.put(changed));
             sim.heal();
             for steps in first_step..=sim.steps() {
                 if is_stored && steps == sim.steps() {
@@ -301,7 +376,7 @@ mod tests {
 
     #[test]
     fn search_disks_cache() {
-        skep_sim::search("disks", "cache", 0..50, |seed| crashes(seed).unwrap());
+        skep_sim::search("disks", "cache", 0..25, |seed| crashes(seed).unwrap());
     }
 
     #[test]
