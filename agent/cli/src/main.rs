@@ -44,7 +44,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         } => {
             logging::init(&log)?;
             abort_on_panic();
-            Ok(runtime.block_on(skep_wireguard::userspace_device::run(address, &control))?)
+            Ok(skep_wireguard::userspace_device::run(address, &control)?)
         }
         Command::Relay { socket, log } => {
             logging::init(&log)?;

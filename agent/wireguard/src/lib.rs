@@ -8,6 +8,7 @@
 //! - [`kernel`] configures kernel devices.
 //! - [`userspace_device`] runs one user-space device (`skep tunnel`).
 //! - [`control_socket`] configures a user-space device with WireGuard's own protocol.
+//! - [`event_loop`] moves the packets of a user-space device.
 //! - [`tun`] connects a user-space device to the kernel.
 
 mod core;
@@ -15,4 +16,4 @@ mod io;
 pub mod key;
 
 pub use self::core::device;
-pub use io::{control_socket, kernel, tun, userspace_device};
+pub use io::{control_socket, event_loop, kernel, tun, userspace_device};

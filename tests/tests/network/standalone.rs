@@ -54,8 +54,7 @@ pub fn tunnel() -> Result<()> {
         control: socket,
         ..
     } = Command::parse();
-    let runtime = tokio::runtime::Runtime::new()?;
-    Ok(runtime.block_on(skep_wireguard::userspace_device::run(address, &socket))?)
+    Ok(skep_wireguard::userspace_device::run(address, &socket)?)
 }
 
 async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Result<()> {

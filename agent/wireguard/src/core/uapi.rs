@@ -1,5 +1,4 @@
-//! Encodes changes and parses responses in the text protocol (UAPI) that configures user-space WireGuard
-//! devices.
+//! Encodes and parses the text protocol (UAPI) that configures user-space WireGuard devices.
 //!
 //! See <https://www.wireguard.com/xplatform/#configuration-protocol>.
 
@@ -83,6 +82,73 @@ pub fn parse_status(response: &str) -> DeviceStatus {
     status
 }
 
+#[derive(Debug, PartialEq, Eq)]
+pub enum Request {
+    Get,
+    Set(Change),
+}
+
+/// Parses [`GET`] or the result of [`encode_set`]. Returns `None` for anything else, and for a truncated
+/// request.
+pub fn parse_request(request: &str) -> Option<Request> {
+    if request == GET {
+        return Some(Request::Get);
+    }
+    let mut change = Change::default();
+    let mut peer = None;
+    for line in request
+        .strip_suffix("\n\n")?
+        .strip_prefix("set=1")?
+        .lines()
+        .skip(1)
+    {
+        match line.split_once('=')? {
+            ("private_key", value) => change.private_key = Some(PrivateKey::new(from_hex(value)?)),
+            ("listen_port", value) => change.port = Some(value.parse().ok()?),
+            ("public_key", value) => {
+                let key = from_hex(value)?;
+                change.put.insert(key, Peer::unspecified());
+                peer = Some(key);
+            }
+            ("remove", "true") => {
+                let key = peer.take()?;
+                change.put.remove(&key);
+                change.remove.push(key);
+            }
+            ("endpoint", value) => change.put.get_mut(&peer?)?.endpoint = value.parse().ok()?,
+            ("allowed_ip", value) => {
+                change.put.get_mut(&peer?)?.address = value.strip_suffix("/32")?.parse().ok()?;
+            }
+            // The device always behaves like this.
+            ("replace_allowed_ips", "true") => {}
+            ("persistent_keepalive_interval", value) if value.parse::<u16>() == Ok(KEEPALIVE_SECS) => {}
+            _ => return None,
+        }
+    }
+    Some(Request::Set(change))
+}
+
+/// Encodes a response. Only a successful [`GET`] has a status.
+pub fn encode_response(status: Option<&DeviceStatus>, errno: i32) -> String {
+    let mut text = String::new();
+    let mut line = |key: &str, value: &dyn Display| text.push_str(&format!("{key}={value}\n"));
+    if let Some(DeviceStatus { device, handshakes }) = status {
+        if let Some(key) = &device.private_key {
+            line("private_key", &hex::encode(key.bytes()));
+        }
+        line("listen_port", &device.port);
+        for (key, peer) in &device.peers {
+            line("public_key", &hex::encode(key));
+            line("endpoint", &peer.endpoint);
+            line("allowed_ip", &format_args!("{}/32", peer.address));
+            line("last_handshake_time_sec", handshakes.get(key).unwrap_or(&0));
+        }
+    }
+    line("errno", &errno);
+    text.push('\n');
+    text
+}
+
 pub fn from_hex(text: &str) -> Option<Bytes> {
     hex::FromHex::from_hex(text).ok()
 }
@@ -118,6 +184,11 @@ mod tests {
             key(9)
         );
         assert_eq!(encode_set(&change), expected);
+        assert_eq!(parse_request(&expected), Some(Request::Set(change)));
+        for length in 0..expected.len() {
+            assert_eq!(parse_request(&expected[..length]), None, "{length} bytes");
+        }
+        assert_eq!(parse_request("set=1\nfwmark=1\n\n"), None);
     }
 
     #[test]
@@ -135,6 +206,7 @@ mod tests {
         assert_eq!(seen.device.private_key, Some(PrivateKey::new([0x48; 32])));
         assert_eq!(seen.device.port, 7947);
         assert_eq!(seen.handshakes, BTreeMap::from([([9; 32], 1_700_000_000)]));
+        assert_eq!(parse_status(&encode_response(Some(&seen), 0)), seen);
         let peers = seen.device.peers;
         assert_eq!(peers[&[9; 32]].address, Ipv4Addr::new(240, 0, 0, 2));
         assert_eq!(peers[&[7; 32]], Peer::unspecified());

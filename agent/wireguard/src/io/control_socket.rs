@@ -16,7 +16,7 @@ use crate::core::device::{Change, DeviceStatus};
 use crate::core::uapi;
 
 /// A device that does not respond within this time is treated as dead.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the device's current state.
 ///

@@ -1,5 +1,7 @@
 //! Tests kernel WireGuard devices, if the kernel supports them. The test needs root, and runs in a temporary
-//! network namespace.
+//! network namespace. `userspace.rs` tests user-space devices.
+
+mod userspace;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
