@@ -42,7 +42,24 @@ pub struct OuterHeader {
     /// Outer source address, host order.
     pub remote: u32,
     pub vni: u32,
+    /// The packet's `OUTER_` bits.
+    pub flags: u32,
+    /// One of the `TUNNEL_GSO_` values, or 0 until this CPU has decapsulated a packet. It persists between
+    /// packets.
+    pub tunnel_gso: u32,
+    /// The packet's bytes before the inner IP header. They are set only with [`OUTER_SAVED`].
+    pub headers: [u8; 64],
 }
+
+/// `OuterHeader::flags`: the packet may still have its tunnel offload flags, so only the VXLAN device can
+/// prepare it for a refusal or for another node.
+pub const OUTER_SAVED: u32 = 1;
+/// `OuterHeader::flags`: the same applies to a task without [`crate::ENDPOINT_LEAF`].
+pub const OUTER_LEAF_ONLY: u32 = 2;
+/// `OuterHeader::tunnel_gso`: decapsulation clears the tunnel offload flags of a GSO packet.
+pub const TUNNEL_GSO_CLEARED: u32 = 1;
+/// `OuterHeader::tunnel_gso`: the kernel is too old to clear them.
+pub const TUNNEL_GSO_KEPT: u32 = 2;
 
 // SAFETY: the type is repr(C), Copy, made of integers, and has no padding.
 #[cfg(feature = "user")]

@@ -35,6 +35,8 @@ impl Verdict {
     pub const NEIGHBOUR: Self = Self(4);
     /// The packet is broadcast or multicast, which `multicast.rs` delivers.
     pub const MULTICAST: Self = Self(5);
+    /// The fast path has decapsulated the packet, but it must go through the VXLAN device instead.
+    pub const TO_DEVICE: Self = Self(6);
     /// Drop the packet, and reply with an ICMP "packet too big" error. The error has the source
     /// `scratch.reply.icmp_source_be` and reports `scratch.network.mtu`. It is sent at the end of the
     /// program.
@@ -148,6 +150,7 @@ mod tests {
             Verdict::TO_TUNNEL,
             Verdict::NEIGHBOUR,
             Verdict::MULTICAST,
+            Verdict::TO_DEVICE,
         ];
         for (at, verdict) in all.iter().enumerate() {
             assert!(!verdict.is_drop() && !verdict.needs_reply(), "{verdict:?}");

@@ -5,13 +5,15 @@ use std::net::Ipv4Addr;
 use std::thread::sleep;
 use std::time::Duration;
 
+use skep_ebpf_common::{MESH_FORWARD, MeshHeader};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
-use crate::packets::{ACK, Frame, TCP, UDP};
-use crate::single_packets::{FAR, HERE, lab};
+use crate::packets::{ACK, Frame, SYN, TCP, UDP};
+use crate::single_packets::{FAR, HERE, TASK, client_frame, lab};
 
 const APP: u32 = 4097;
+const MESH_VNI: u32 = 1;
 
 fn inner(protocol: u8, payload: usize) -> Frame {
     Frame {
@@ -31,7 +33,11 @@ fn inner(protocol: u8, payload: usize) -> Frame {
 /// Sends the frame through a tunnel from `sender` to the first node. Returns the verdict and the outgoing
 /// frame.
 fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) {
-    let [_, a, b, c] = APP.to_be_bytes();
+    receive(lab, &encapsulated(APP, sender, inner))
+}
+
+fn encapsulated(vni: u32, sender: Ipv4Addr, inner: &Frame) -> Vec<u8> {
+    let [_, a, b, c] = vni.to_be_bytes();
     let outer = Frame {
         source_mac: uplink_mac(2),
         destination_mac: uplink_mac(1),
@@ -44,8 +50,12 @@ fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) 
         dont_fragment: false,
         payload: [&[8, 0, 0, 0, a, b, c, 0][..], &inner.bytes()].concat(),
     };
+    outer.bytes()
+}
+
+fn receive(lab: &mut Lab, bytes: &[u8]) -> (Verdict, Vec<u8>) {
     let packet = TestPacket {
-        bytes: &outer.bytes(),
+        bytes,
         ifindex: lab.nodes[0].uplink,
         segment_size: 0,
         repeat: 1,
@@ -53,6 +63,11 @@ fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) 
     let outcome = lab.nodes[0].with(|d| d.test_run(Program::Uplink, &packet));
     let outcome = outcome.expect("run");
     (outcome.verdict, outcome.bytes)
+}
+
+fn kernel_clears_tunnel_gso() -> bool {
+    let types = std::fs::read("/sys/kernel/btf/vmlinux").unwrap_or_default();
+    String::from_utf8_lossy(&types).contains("BPF_F_ADJ_ROOM_DECAP_L4_UDP")
 }
 
 #[test]
@@ -82,6 +97,10 @@ fn large_packets_use_fast_path_only_to_a_leaf() {
     let out = Frame::read(&bytes);
     assert_eq!((out.source, out.destination), (FAR, HERE));
     assert_eq!(out.payload, small.payload);
+    if kernel_clears_tunnel_gso() {
+        assert_eq!(arrive(&mut lab, peer, &big).0, delivered);
+        return;
+    }
     let other = Frame {
         source_port: 40_001,
         ..small.clone()
@@ -113,4 +132,58 @@ fn fast_path_has_same_checks_as_slow_path() {
     };
     let spoofed = arrive(&mut lab, node_address(2), &spoofed).0;
     assert!(matches!(spoofed, Verdict::Drop(_)), "{spoofed:?}");
+}
+
+/// A client's packet that the second node has forwarded.
+fn forwarded(port: u16, flags: u8) -> Vec<u8> {
+    let header = MeshHeader {
+        hop: 1,
+        ..MeshHeader::new(MESH_FORWARD, 2)
+    };
+    let (destination_mac, source_mac) = header.macs();
+    let frame = Frame {
+        destination_mac,
+        source_mac,
+        flags,
+        ..client_frame(node_address(2), TCP, port)
+    };
+    encapsulated(MESH_VNI, node_address(2), &frame)
+}
+
+#[test]
+fn mesh_packets_take_the_device_unchanged_unless_a_task_gets_them() {
+    let mut lab = lab();
+    let task = lab.containers[1].endpoints[1].local.expect("local");
+    // The packets are of an unknown flow, for a port without tasks, and for a task on another node.
+    for bytes in [forwarded(8080, ACK), forwarded(8082, SYN), forwarded(8081, SYN)] {
+        assert_eq!(receive(&mut lab, &bytes), (Verdict::Pass, bytes));
+    }
+    // The inner IP header starts at byte 64, and gets the flag "more fragments".
+    let mut fragment = forwarded(8080, SYN);
+    fragment[64 + 6] = 0x20;
+    assert_eq!(receive(&mut lab, &fragment), (Verdict::Pass, fragment));
+    let delivered = Verdict::Redirect {
+        how: Redirect::Peer,
+        ifindex: task.ifindex,
+        vni: 0,
+        remote: 0,
+    };
+    for flags in [SYN, ACK] {
+        let (verdict, bytes) = receive(&mut lab, &forwarded(8080, flags));
+        assert_eq!(verdict, delivered);
+        let out = Frame::read(&bytes);
+        assert_eq!((out.source, out.destination), (CLIENT, TASK));
+    }
+
+    lab.containers[1].endpoints[1].local = Some(LocalEndpoint {
+        is_leaf: false,
+        ..task
+    });
+    lab.sync();
+    let expected = if kernel_clears_tunnel_gso() {
+        delivered
+    } else {
+        Verdict::Pass
+    };
+    assert_eq!(receive(&mut lab, &forwarded(8080, ACK)).0, expected);
 }

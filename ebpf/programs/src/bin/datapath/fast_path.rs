@@ -2,19 +2,26 @@
 //! network stack, which cause most of the cost of a small packet. It also bypasses the host's IPsec, so the
 //! agent turns it off while a policy covers another node.
 //!
-//! A large incoming TCP packet may be a GSO packet. Its tunnel offload flags survive decapsulation, because
-//! bpf_skb_adjust_room() does not clear them. A socket ignores them, but a NIC would segment the packet
-//! wrongly. So large packets take the fast path only to a container that cannot forward them. Other large
-//! packets go through the device. To avoid reordering, small packets of the same stream then go through
-//! the device too, for `DRAIN_MS`.
+//! A large incoming TCP packet may be a GSO packet. Before Linux 7.3, its tunnel offload flags survive
+//! decapsulation. A socket ignores them, but a NIC would segment the packet wrongly. So on those kernels,
+//! large packets take the fast path only to a container that cannot forward them. Other large packets go
+//! through the device. To avoid reordering, small packets of the same stream then go through the device too,
+//! for `DRAIN_MS`.
+//!
+//! The kernel also refuses to resize or encapsulate a packet with these flags, and a driver may set them on a
+//! packet of any size. A client's packet in the routing mesh may have to be refused or forwarded, which is
+//! known only after decapsulation. It then gets its outer headers back, and goes through the device.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_ktime_get_coarse_ns};
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_REPLY, OVERLAY, OuterHeader};
+use skep_ebpf_common::{
+    BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED, OVERLAY,
+    OuterHeader, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
+};
 use skep_ebpf_programs::checksum::finish;
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
-use skep_ebpf_programs::packet::{L3, Packet};
+use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
@@ -34,6 +41,8 @@ const ECN_CE: u8 = 3;
 const MAX_SMALL_LEN: u16 = 576;
 /// How long a large packet may take to pass through the VXLAN device, in ms.
 const DRAIN_MS: u32 = 20;
+/// `BPF_F_ADJ_ROOM_DECAP_L4_UDP` of Linux 7.3, which clears the tunnel offload flags of a GSO packet.
+const DECAP_L4_UDP: u64 = 1 << 10;
 
 /// Direct access to the packet's linear data.
 struct Frame {
@@ -82,14 +91,20 @@ impl Frame {
 #[inline(always)]
 pub fn is_vxlan(context: &TcContext) -> bool {
     const PLAIN: u8 = 0x45;
-    const MORE_FRAGMENTS_OR_OFFSET_BE: u16 = 0x3fff_u16.to_be();
     let frame = Frame::new(context);
     frame.has(L3 + 20 + 8)
         && frame.u16_be(L3 - 2) == ETHERTYPE_IPV4.to_be()
         && frame.byte(L3) == PLAIN
         && frame.byte(L3 + 9) == UDP
-        && frame.u16_be(L3 + 6) & MORE_FRAGMENTS_OR_OFFSET_BE == 0
+        && !is_fragment(&frame, L3)
         && frame.u16_be(L3 + 22) == data_port_be()
+}
+
+/// Whether the IPv4 header at offset `at` is that of a fragment.
+#[inline(always)]
+fn is_fragment(frame: &Frame, at: usize) -> bool {
+    const MORE_FRAGMENTS_OR_OFFSET_BE: u16 = 0x3fff_u16.to_be();
+    frame.u16_be(at + 6) & MORE_FRAGMENTS_OR_OFFSET_BE != 0
 }
 
 /// Whether this VXLAN packet may take the fast path.
@@ -103,14 +118,7 @@ pub fn accepts(context: &TcContext) -> bool {
         return false;
     }
     let is_plain = frame.u16_be(L3 + 28) == HAS_VNI_BE && frame.u16_be(L3 + 30) == 0;
-    // Among routing mesh packets, only replies may take the fast path. Other mesh packets may have to be
-    // refused or forwarded, and both can fail here: the encapsulation flag that a driver sets survives
-    // decapsulation, and the kernel refuses to resize or encapsulate a packet with that flag.
     let vni = u32::from_be_bytes([0, frame.byte(L3 + 32), frame.byte(L3 + 33), frame.byte(L3 + 34)]);
-    let is_mesh = vni == mesh_vni() || vni == mesh_vni_forwarded();
-    if is_mesh && frame.byte(L3 + 39) != MESH_REPLY {
-        return false;
-    }
     // Leave packets with an outer ECN congestion mark to the VXLAN device, which copies the mark to the inner
     // header (RFC 6040).
     let is_marked = frame.byte(L3 + 1) & ECN_CE == ECN_CE;
@@ -118,7 +126,14 @@ pub fn accepts(context: &TcContext) -> bool {
         return false;
     }
     let is_gso = skb.segment_size() != 0;
-    if frame.byte(INNER + 9) != TCP {
+    let is_tcp = frame.byte(INNER + 9) == TCP;
+    // A packet that returns to its entry node is usually forwarded again, so it takes the device at once.
+    // So does a client's fragment. The first one is usually too large for the fast path, and a later one that
+    // overtakes it is dropped.
+    if is_mesh(vni) && frame.byte(L3 + 39) != MESH_REPLY {
+        return frame.byte(L3 + 39) == MESH_FORWARD && (is_tcp || !is_gso) && !is_fragment(&frame, INNER);
+    }
+    if !is_tcp {
         return !is_gso;
     }
     let mut stream = 0;
@@ -137,13 +152,25 @@ pub fn accepts(context: &TcContext) -> bool {
     if !is_big && now_ms.wrapping_sub(before_ms) > DRAIN_MS {
         return true;
     }
-    if is_leaf(vni, frame.u32_be(INNER + 16)) {
+    if is_leaf(vni, frame.u32_be(INNER + 16)) || clears_tunnel_gso() {
         return true;
     }
     if is_big && before_ms != now_ms {
         unsafe { *last_ms = now_ms };
     }
     false
+}
+
+#[inline(always)]
+fn is_mesh(vni: u32) -> bool {
+    vni == mesh_vni() || vni == mesh_vni_forwarded()
+}
+
+#[inline(always)]
+fn clears_tunnel_gso() -> bool {
+    OUTER_HEADER
+        .get(0)
+        .is_some_and(|buffer| buffer.tunnel_gso == TUNNEL_GSO_CLEARED)
 }
 
 /// Whether the endpoint has [`ENDPOINT_LEAF`]. This is a separate function to save stack.
@@ -180,23 +207,59 @@ pub fn decapsulate(context: &TcContext) -> Verdict {
     if remote.to_be() == destination_be {
         return Verdict::drop(DropReason::UnknownPeer);
     }
+    // SAFETY, here and below: the buffer is per CPU, and nothing runs between this program and its tail call.
+    let buffer = unsafe { &mut *buffer };
+    let is_for_task = is_mesh(vni) && macs[3] == MESH_FORWARD;
     if destination_be == 0
         || destination_be != own_underlay_be()
-        || skb.pop_tunnel_headers(ENCAP_LEN).is_err()
+        || (is_for_task && skb.load_into(0, &mut buffer.headers).is_err())
+        || pop_headers(&mut skb, buffer).is_err()
     {
         return Verdict::PASS;
     }
     if skb.store(0, &macs).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
-    // SAFETY, here and below: the buffer is per CPU, and nothing runs between this program and its tail call.
-    let buffer = unsafe { &mut *buffer };
+    buffer.flags = if !is_for_task {
+        0
+    } else if buffer.tunnel_gso == TUNNEL_GSO_KEPT {
+        OUTER_SAVED | OUTER_LEAF_ONLY
+    } else if skb.segment_size() == 0 {
+        OUTER_SAVED
+    } else {
+        0
+    };
     buffer.remote = remote;
     buffer.vni = vni;
     buffer.is_set = 1;
     unsafe { PROGRAMS.tail_call(context, OVERLAY) };
     buffer.is_set = 0;
     Verdict::drop(DropReason::MissingConfig)
+}
+
+/// Removes the outer headers. The first call on each CPU finds out whether the kernel has [`DECAP_L4_UDP`].
+#[inline(always)]
+fn pop_headers(skb: &mut Skb, buffer: &mut OuterHeader) -> Result<(), AccessError> {
+    if buffer.tunnel_gso != TUNNEL_GSO_KEPT && skb.pop_tunnel_headers(ENCAP_LEN, DECAP_L4_UDP).is_ok() {
+        buffer.tunnel_gso = TUNNEL_GSO_CLEARED;
+        return Ok(());
+    }
+    if buffer.tunnel_gso == TUNNEL_GSO_CLEARED {
+        return Err(AccessError);
+    }
+    skb.pop_tunnel_headers(ENCAP_LEN, 0)?;
+    buffer.tunnel_gso = TUNNEL_GSO_KEPT;
+    Ok(())
+}
+
+/// Undoes [`decapsulate`] for a packet with [`OUTER_SAVED`], and passes the packet to the VXLAN device. Only
+/// its MAC addresses may have changed.
+#[inline(never)]
+pub fn restore(skb: &mut Skb) -> Verdict {
+    match OUTER_HEADER.get(0) {
+        Some(buffer) if skb.restore_tunnel_headers(&buffer.headers).is_ok() => Verdict::PASS,
+        _ => Verdict::drop(DropReason::RewriteFailed),
+    }
 }
 
 /// Takes the outer header that [`decapsulate`] saved for the current packet, if any.

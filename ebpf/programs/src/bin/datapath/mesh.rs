@@ -4,9 +4,9 @@
 
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
-    Address, DropReason, FLOW_DSR, FLOW_FLOATING_IP, FLOW_MESH, FlowValue, GATEWAY_MAC, HOLDER_TTL_S,
-    MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST,
-    ORIGIN_UPLINK, OWN_MULTIHOMED, PublishedKey, PublishedValue, published,
+    Address, DropReason, ENDPOINT_LEAF, FLOW_DSR, FLOW_FLOATING_IP, FLOW_MESH, FlowValue, GATEWAY_MAC,
+    HOLDER_TTL_S, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader,
+    ORIGIN_HOST, ORIGIN_UPLINK, OUTER_LEAF_ONLY, OWN_MULTIHOMED, PublishedKey, PublishedValue, published,
 };
 use skep_ebpf_programs::headers::{Headers, TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
@@ -181,6 +181,14 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let mac = task_be.mac(endpoint.mac_tail);
     if ifindex == 0 {
         return Verdict::refuse(DropReason::NotLocal);
+    }
+    // Small packets take the device too, so that they do not overtake large ones.
+    if A::KEY_BIT == 0
+        && endpoint.flags & ENDPOINT_LEAF == 0
+        && scratch.reply.return_path == ReturnPath::Mesh
+        && scratch.mesh.outer_flags & OUTER_LEAF_ONLY != 0
+    {
+        return Verdict::TO_DEVICE;
     }
     let client_port_be = scratch.selection.task_port as u16;
     flows::set_task_key(

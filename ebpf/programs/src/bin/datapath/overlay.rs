@@ -8,7 +8,7 @@ use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_ENCRYPTED, ENDPOINT_POLICY, ETHERTYPE_ROUTES, ETHERTYPE_TEST,
     FLOW_FLOATING_IP, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED,
-    MeshHeader, NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, is_tunnel_address,
+    MeshHeader, NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED, is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -29,7 +29,7 @@ use crate::{fast_path, flow_routes, flows, mesh, policy, router_containers, vip}
 pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     scratch.network.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
     let encrypted = scratch.network.encrypted != 0;
-    let Some((peer, vni)) = sender(skb, encrypted) else {
+    let Some((peer, vni)) = sender(skb, scratch, encrypted) else {
         return Verdict::drop(DropReason::UnknownPeer);
     };
     let Some(ethernet) = parse::ethernet(skb) else {
@@ -57,7 +57,14 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         if is_mesh_encrypted(peer) != encrypted {
             return Verdict::drop(DropReason::EncryptionMismatch);
         }
-        return from_mesh(skb, scratch, &ethernet, vni == mesh_vni(), peer);
+        let verdict = from_mesh(skb, scratch, &ethernet, vni == mesh_vni(), peer);
+        if A::KEY_BIT == 0
+            && scratch.mesh.outer_flags & OUTER_SAVED != 0
+            && (verdict == Verdict::TO_DEVICE || verdict == Verdict::TO_TUNNEL || verdict.needs_reply())
+        {
+            return fast_path::restore(skb);
+        }
+        return verdict;
     }
     scratch.network.vni = vni;
     let verdict = from_network(skb, scratch, peer);
@@ -70,10 +77,14 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     verdict
 }
 
-/// Returns the index of the sending node, and the VNI.
+/// Returns the index of the sending node, and the VNI. Sets `scratch.mesh.outer_flags`.
 #[inline(always)]
-fn sender(skb: &Skb, encrypted: bool) -> Option<(u32, u32)> {
-    if let Some(outer) = fast_path::take_outer_header() {
+fn sender<A: Family>(skb: &Skb, scratch: &mut Scratch<A>, encrypted: bool) -> Option<(u32, u32)> {
+    let outer = fast_path::take_outer_header();
+    if A::KEY_BIT == 0 {
+        scratch.mesh.outer_flags = outer.map_or(0, |outer| outer.flags);
+    }
+    if let Some(outer) = outer {
         return Some((ipv4_peer(outer.remote, encrypted)?, outer.vni));
     }
     match sender_by_tunnel_key(skb, encrypted) {

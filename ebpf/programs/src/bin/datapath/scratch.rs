@@ -153,6 +153,8 @@ pub struct MeshScratch {
     pub origin: u32,
     /// The `FLOW_` flags to store if the packet opens a new flow.
     pub flow_flags: u32,
+    /// The `OUTER_` bits of an IPv4 packet from another node.
+    pub outer_flags: u32,
     /// The rate limit of flow searches. It persists between packets.
     pub budget: Budget,
 }

@@ -188,14 +188,27 @@ impl Skb {
         check(unsafe { bpf_skb_adjust_room(self.0, bytes as i32, BPF_ADJ_ROOM_MAC, flags) })
     }
 
-    /// Removes bytes after the Ethernet header.
+    /// Removes bytes after the Ethernet header. `flags` are further flags of bpf_skb_adjust_room().
     #[inline(always)]
-    pub fn pop_tunnel_headers(&mut self, bytes: usize) -> Result<(), AccessError> {
+    pub fn pop_tunnel_headers(&mut self, bytes: usize, flags: u64) -> Result<(), AccessError> {
         let difference = -(bytes as i32);
         // Without `BPF_F_ADJ_ROOM_FIXED_GSO`, the kernel would add the removed bytes to a GSO packet's
         // segment size.
-        let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
+        let flags = flags | u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
         check(unsafe { bpf_skb_adjust_room(self.0, difference, BPF_ADJ_ROOM_MAC, flags) })
+    }
+
+    /// Undoes [`Self::pop_tunnel_headers`]. `headers` has the old Ethernet header and the removed bytes.
+    #[inline(always)]
+    pub fn restore_tunnel_headers<const N: usize>(&mut self, headers: &[u8; N]) -> Result<(), AccessError> {
+        let length = (N - L3) as u32;
+        let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
+        check(unsafe { bpf_skb_adjust_room(self.0, length as i32, BPF_ADJ_ROOM_MAC, flags) })?;
+        check(unsafe { bpf_skb_store_bytes(self.0, 0, headers.as_ptr().cast(), L3 as u32, 0) })?;
+        // `skb->csum` covers everything after the Ethernet header.
+        let rest = headers.as_ptr().wrapping_add(L3).cast();
+        let flags = u64::from(BPF_F_RECOMPUTE_CSUM);
+        check(unsafe { bpf_skb_store_bytes(self.0, L3 as u32, rest, length, flags) })
     }
 
     /// Truncates or extends the packet, and resets its offloads.
