@@ -52,11 +52,8 @@ macro_rules! with_maps {
                 OWN_ADDRESSES: HashMap<Address, OwnAddressValue>, 4096, own_addresses;
             }
             shared {
-                /// This node's underlay address, or 0 while the fast path is off.
-                OWN_UNDERLAY: Array<u32>, Fixed(1), Pinned;
-                /// The TCP port on which containers may read the node's metrics, in network order, or 0 if
-                /// there is none.
-                METRICS_PORT: Array<u32>, Fixed(1), Pinned;
+                /// The node's settings that can change while the programs run. See [`Setting`].
+                SETTINGS: Array<u32>, Fixed(Setting::COUNT), Pinned;
                 /// The liveness mark of each node that is dead, runs without its agent (*silent*), or has
                 /// just recovered. The probe thread writes this map.
                 NODE_LIVENESS: HashMap<u32, u32>, Fixed(16_384), Pinned;

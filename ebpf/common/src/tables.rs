@@ -72,6 +72,20 @@ pub struct Config {
     pub data_port_be: u16,
 }
 
+/// The slots of `SETTINGS`. They share a map, because a program may use only 64 maps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub enum Setting {
+    /// This node's underlay address in network order, or 0 while the fast path is off.
+    OwnUnderlay,
+    /// The TCP port on which containers may read the node's metrics, in network order, or 0 if there is none.
+    MetricsPort,
+}
+
+impl Setting {
+    pub const COUNT: u32 = 2;
+}
+
 /// The value of `INTERFACES`, which describes a container's interface. The key is the ifindex, with
 /// [`KEY_V6`] for IPv6. The entry duplicates data from `SOURCES` and `NETWORKS`, so that most packets need
 /// only one lookup.

@@ -95,8 +95,7 @@ with_maps!(tables);
 /// All maps of the data plane.
 pub struct Maps {
     pub contents: ContentTables,
-    own_underlay: ArrayMap<u32>,
-    metrics_port: ArrayMap<u32>,
+    settings: ArrayMap<u32>,
     marks: HashTable<u32, u32>,
     pub local_addresses: Table<Address, LocalAddressValue>,
     pub published: Table<PublishedKey, PublishedValue>,
@@ -119,8 +118,7 @@ impl Maps {
     pub fn open(object: &mut Ebpf) -> Result<Self, MapsError> {
         Ok(Self {
             contents: ContentTables::open(object)?,
-            own_underlay: TypedMap::open(object, maps::OWN_UNDERLAY)?,
-            metrics_port: TypedMap::open(object, maps::METRICS_PORT)?,
+            settings: TypedMap::open(object, maps::SETTINGS)?,
             marks: TypedMap::open(object, maps::NODE_LIVENESS)?,
             local_addresses: Table::open(object, maps::LOCAL_ADDRESSES)?,
             published: Table::open(object, maps::PUBLISHED)?,
@@ -150,13 +148,13 @@ impl Maps {
 
     /// Stores this node's underlay address, in network order. 0 turns the fast path off.
     pub fn set_own_underlay(&mut self, address_be: u32) -> Result<(), MapsError> {
-        self.own_underlay.write(0, &[address_be])
+        self.settings.write(Setting::OwnUnderlay as u32, &[address_be])
     }
 
     /// Stores the port on which containers may read the node's metrics.
     pub fn set_metrics_port(&mut self, port: Option<u16>) -> Result<(), MapsError> {
         let port_be = u32::from(port.unwrap_or(0).to_be());
-        self.metrics_port.write(0, &[port_be])
+        self.settings.write(Setting::MetricsPort as u32, &[port_be])
     }
 
     /// Makes the programs evaluate network policy again for all open connections.

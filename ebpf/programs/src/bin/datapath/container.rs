@@ -5,7 +5,7 @@
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_POLICY, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
-    NETWORK_SUBNETS, NetworkValue, OWN_FLOATING_IP, POLICY_OVERLAY, SourceKey,
+    NETWORK_SUBNETS, NetworkValue, OWN_FLOATING_IP, POLICY_OVERLAY, Setting, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, Headers, TCP, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -17,8 +17,8 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::{read_headers, translate};
 use crate::maps::{
-    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, NODE_ADDRESSES, OWN_ADDRESSES, SOURCES,
-    control_port_be, data_port_be, probe_port_be, resolver_be,
+    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, NETWORKS, NODE_ADDRESSES, OWN_ADDRESSES, SOURCES,
+    control_port_be, data_port_be, probe_port_be, resolver_be, setting,
 };
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
@@ -126,13 +126,7 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let is_dns = port_be == DNS_PORT.to_be();
     let is_open = match headers.protocol {
         UDP => is_dns,
-        TCP => {
-            is_dns
-                || port_be != 0
-                    && METRICS_PORT
-                        .get(0)
-                        .is_some_and(|open| *open == u32::from(port_be))
-        }
+        TCP => is_dns || port_be != 0 && setting(Setting::MetricsPort) == u32::from(port_be),
         _ => false,
     };
     // The port was taken from `tuple`. In an ICMP error, `tuple` comes from the quoted packet and may have

@@ -17,7 +17,7 @@ use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_ktime_get_coars
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{
     BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED, OVERLAY,
-    OuterHeader, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
+    OuterHeader, Setting, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
 };
 use skep_ebpf_programs::checksum::finish;
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
@@ -26,8 +26,8 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::maps::{
-    BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, OWN_UNDERLAY, PROGRAMS, data_port_be, mesh_vni,
-    mesh_vni_forwarded,
+    BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, PROGRAMS, data_port_be, mesh_vni,
+    mesh_vni_forwarded, setting,
 };
 use crate::scratch::{ENCAP_LEN, EncapBuffer};
 use crate::skb::Skb;
@@ -184,7 +184,7 @@ fn is_leaf(vni: u32, address_be: u32) -> bool {
 /// This node's outer address, or 0 while the fast path is off.
 #[inline(always)]
 fn own_underlay_be() -> u32 {
-    OWN_UNDERLAY.get(0).copied().unwrap_or(0)
+    setting(Setting::OwnUnderlay)
 }
 
 /// Removes the outer headers and tail-calls `from_overlay`. Returns only if that is not possible.

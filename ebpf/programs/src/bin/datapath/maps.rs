@@ -120,6 +120,11 @@ constant!(half_open_flows, HALF_OPEN_FLOWS, u32);
 constant!(route_quota, ROUTE_QUOTA, u32);
 constant!(host_mac, HOST_MAC, [u8; 6]);
 
+#[inline(always)]
+pub fn setting(slot: Setting) -> u32 {
+    SETTINGS.get(slot as u32).copied().unwrap_or(0)
+}
+
 /// Whether this is one of the link-local addresses that stand for published ports in a node's own traffic:
 /// the mesh address or a placeholder.
 #[inline(always)]
