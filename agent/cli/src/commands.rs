@@ -21,6 +21,7 @@ pub mod backup;
 pub mod config;
 pub mod cron;
 pub mod dashboard;
+mod direct_paths;
 pub mod dns;
 pub mod explain;
 pub mod floating_ip;

@@ -6,6 +6,7 @@ import { Meter, Spark, useLive } from "./parts.js";
 import { percent } from "./core/load.js";
 import { bytes, compare, rate, short } from "./core/words.js";
 import { describeNode } from "./heads.js";
+import { Paths } from "./paths.js";
 import { Tasks } from "./tasks.js";
 
 export function Node({ name }) {
@@ -22,7 +23,7 @@ export function Node({ name }) {
     ${load && !isDown && html`<${Load} node=${node} load=${load} />`}
     <div class="sides">
       <div class="main"><${Tasks} cells=${cells} by="service" /></div>
-      <aside><${Facts} node=${node} /></aside>
+      <aside><${Facts} node=${node} /><${Paths} node=${node} /></aside>
     </div>`;
 }
 

@@ -22,6 +22,8 @@ pub enum NetworkError {
     Stopped,
     #[error("the flow history does not respond: the disk may be slow")]
     HistoryBusy,
+    #[error("the direct paths cannot be tested: the agent's log has the cause")]
+    PathTest,
     #[error("no interface of this node has the data path address {0}")]
     NoSuchAddress(IpAddr),
     #[error("the data plane is not attached to interface {name}: {reason}")]

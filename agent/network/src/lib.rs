@@ -27,6 +27,7 @@
 //! | `datapath` | combines the features' entries, and writes the eBPF maps |
 //! | `flows` | the expiry of connections, and `skep flows` |
 //! | `connectivity` | tests of the paths to other nodes |
+//! | `direct_paths` | packets without VXLAN to the nodes of the same segment |
 //! | `driver` | Docker's network driver, which connects containers |
 //! | `reconciler` | runs the features as steps, when their inputs change |
 //!
@@ -37,6 +38,7 @@ mod bridges;
 pub mod connectivity;
 pub mod core;
 mod datapath;
+mod direct_paths;
 pub mod dns;
 mod driver;
 pub mod encryption;

@@ -12,6 +12,7 @@ use skep_host::error_format::chain;
 use skep_model::Timestamp;
 use skep_model::api::dns::ZoneServerStatus;
 use skep_model::api::ingress::AddressUse;
+use skep_model::api::net::PathInfo;
 use skep_model::{Address, FloatingIpAssignment, FlowHistory, Nanos, NetworkAssignment, PolicyViolation};
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -20,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::connectivity::io::tester;
 use crate::core::problems::Problem;
 use crate::datapath::io::queries::{Queries, Query};
+use crate::direct_paths::io::tester::PathRequest;
 use crate::driver::io::local_networks::LocalNetworks;
 use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
@@ -49,6 +51,7 @@ pub struct Network {
     pub(crate) flow_monitor: Arc<FlowMonitor>,
     /// `None` if the history of flows is off.
     pub(crate) recorder: Option<RecorderHandle>,
+    pub(crate) path_requests: mpsc::Sender<PathRequest>,
     pub(crate) dns_counts: Arc<skep_dns::Counts>,
     pub(crate) dns: Mutex<Option<skep_dns::Server>>,
     pub(crate) probes: ProbeHandle,
@@ -173,6 +176,18 @@ impl Network {
     /// The results of the network tests between this node and other nodes.
     pub fn connectivity(&self) -> watch::Receiver<Arc<tester::ConnectivityReport>> {
         self.reports.connectivity.clone()
+    }
+
+    /// Whether packets go to each other node without VXLAN, and why. `with_test` first tests all paths, which
+    /// takes a few seconds. Otherwise, only the paths that have had traffic or a test are listed.
+    ///
+    /// # Errors
+    /// When the network has stopped, or the paths cannot be tested.
+    pub async fn paths(&self, with_test: bool) -> Result<Vec<PathInfo>, NetworkError> {
+        let (reply, response) = oneshot::channel();
+        let sent = self.path_requests.send(PathRequest { with_test, reply }).await;
+        sent.map_err(|_| NetworkError::Stopped)?;
+        response.await.map_err(|_| NetworkError::PathTest)
     }
 
     /// The request counters of this node's gateway.

@@ -2,6 +2,8 @@
 //! date. The start fails if no interface has the data path address. `agent/node/src/member/network.rs`
 //! decides when to try again.
 
+mod direct_paths;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -130,6 +132,7 @@ pub async fn start(
     let probes = startup.start_probes(data_plane.datapath())?;
     let tunnel = startup.start_tunnel(namespace, &probes.probe);
     let reports = startup.start_reporters(&probes.probe, &tunnel);
+    let path_requests = startup.start_direct_paths(data_plane.datapath())?;
     let nft_ended = watch::Sender::default();
     let features = Features {
         interfaces,
@@ -164,6 +167,7 @@ pub async fn start(
         flows,
         flow_monitor: Arc::new(flow_monitor),
         recorder,
+        path_requests,
         dns_counts: dns.counts(),
         dns: Mutex::new(Some(dns)),
         probes,

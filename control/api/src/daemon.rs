@@ -16,7 +16,7 @@ use skep_model::api::dns::ZoneServerStatus;
 use skep_model::api::gateway::RouterStats;
 use skep_model::api::ingress::{AddressUse, FloatingIpStatusList};
 use skep_model::api::metrics::MetricsStatus;
-use skep_model::api::net::{Drops, FlowTables, Tunnel};
+use skep_model::api::net::{Drops, FlowTables, PathInfo, Tunnel};
 use skep_model::api::progress::Progress;
 use skep_model::api::setting::ConfigResponse;
 use skep_model::api::status::Status;
@@ -271,6 +271,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
     /// This node's recorded flows that are at most `age` old.
     async fn flow_history(&self, _age: Nanos) -> Result<FlowHistory, ApiError> {
+        Err(page_not_found())
+    }
+    /// How packets go from this node to the others. `with_test` tests all paths first.
+    async fn paths(&self, _with_test: bool) -> Result<Vec<PathInfo>, ApiError> {
         Err(page_not_found())
     }
     /// Rotates this node's WireGuard keys. Returns whether this call started a rotation.

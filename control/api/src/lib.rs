@@ -16,6 +16,7 @@ mod daemon;
 mod dashboard_stream;
 mod dashboard_switch;
 mod deny_list;
+mod direct_paths;
 mod dns_zones;
 mod events;
 mod explain;

@@ -25,7 +25,9 @@ use super::state::*;
 use crate::network::allow_list::AllowLists;
 use crate::network::dynamic_ports::fill_dynamic;
 use crate::network::encryption::{self, EncryptionPeers};
-use crate::network::{client_affinity, default_egress, deny_list, dns_zones, ingress_ipv6, policy};
+use crate::network::{
+    client_affinity, default_egress, deny_list, direct_paths, dns_zones, ingress_ipv6, policy,
+};
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
@@ -214,6 +216,7 @@ fn swarm_assignment(state: &ClusterState, cluster: &Cluster) -> SwarmAssignment 
         level: state.level(),
         metrics: metrics_settings::settings(&cluster.spec.labels),
         allow_public: encryption::allows_public(state),
+        direct_paths: direct_paths::is_on(state),
         ..SwarmAssignment::default()
     }
 }

@@ -8,6 +8,7 @@ pub mod connectivity;
 pub mod container_routers;
 pub mod default_egress;
 pub mod deny_list;
+pub mod direct_paths;
 pub mod dns_zones;
 pub mod dynamic_ports;
 pub mod encryption;

@@ -8,6 +8,7 @@
 #![no_std]
 
 mod address;
+mod direct_path;
 mod drop_reason;
 mod flow;
 mod flow_history;
@@ -28,6 +29,7 @@ mod uplink;
 mod verdict;
 
 pub use address::*;
+pub use direct_path::*;
 pub use drop_reason::DropReason;
 pub use flow::*;
 pub use flow_history::*;

@@ -128,6 +128,13 @@ macro_rules! with_maps {
                 /// The queue of received test datagrams that were sent with another node's source address.
                 /// See [`DSR_PROBE_MAGIC`].
                 DSR_PROBES: Queue<[u8; DSR_PROBE_LENGTH]>, Fixed(2048), Pinned;
+                /// The nodes to which this node has sent packets recently, while direct paths are on. The
+                /// programs add the entries, and user space writes the permissions.
+                DIRECT_PATHS: HashMap<u32, DirectPathValue>, Fixed(1024), Pinned;
+                /// The nodes from which packets are accepted without VXLAN.
+                DIRECT_SENDERS: HashMap<u64, DirectSenderValue>, Fixed(1024), Pinned;
+                /// The VNI of each subnet, while direct paths are on.
+                DIRECT_SUBNETS: LpmTrie<AllowedKey, u32>, Fixed(65_536), Pinned;
                 /// The time of the last failed insert into `FLOWS`, in seconds. It signals user space to
                 /// evict flows.
                 FLOW_PRESSURE: Array<u32>, Fixed(1), Pinned;

@@ -80,10 +80,12 @@ pub enum Setting {
     OwnUnderlay,
     /// The TCP port on which containers may read the node's metrics, in network order, or 0 if there is none.
     MetricsPort,
+    /// 1 if the node may use direct paths.
+    DirectPaths,
 }
 
 impl Setting {
-    pub const COUNT: u32 = 2;
+    pub const COUNT: u32 = 3;
 }
 
 /// The value of `INTERFACES`, which describes a container's interface. The key is the ifindex, with

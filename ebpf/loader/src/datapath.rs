@@ -13,10 +13,12 @@
 //! - `flow_sampling` samples packets for `skep flows`.
 //! - `flow_history` reads the kinds of traffic for `skep flows --since`.
 //! - `route_announcer` announces flows that are not on the node that their hash selects.
+//! - `direct_paths` permits packets without VXLAN.
 //! - `dsr_test_packets` reads the packets that test mode `dsr`.
 
 mod attachments;
 mod deny_list;
+mod direct_paths;
 mod dsr_test_packets;
 mod flow_history;
 mod flow_sampling;
@@ -55,6 +57,7 @@ use crate::io::typed_map::MapsError;
 use crate::io::{attach, bpffs};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
+pub use direct_paths::{DirectLink, DirectPaths};
 pub use dsr_test_packets::DsrProbes;
 pub use flow_history::TrafficKinds;
 pub use flow_sampling::{FlowSample, Watch};
@@ -292,6 +295,8 @@ impl Datapath {
         let local_node = local_node.filter(|_| !tables.is_fast_path_off);
         let underlay = local_node.and_then(|local_node| local_node.underlay.to_v4());
         self.maps.set_own_underlay(underlay.unwrap_or(0))?;
+        let direct = (tables.has_direct_paths && underlay.is_some()).then_some(&tables.networks[..]);
+        self.maps.set_direct_paths(direct)?;
         Ok(self.maps.contents.add(desired)?)
     }
 

@@ -9,6 +9,7 @@ pub mod cgroup;
 mod cgroup_link_update;
 mod clsact;
 pub mod device;
+pub mod direct_subnets;
 pub mod egress_networks;
 pub mod flows;
 pub mod kernel_requirements;

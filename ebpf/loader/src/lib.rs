@@ -16,8 +16,8 @@ pub use self::core::policy::is_public;
 pub use self::core::table_sizes::{BYTES_PER_FLOW, max_flows};
 pub use crate::core::backend_rows;
 pub use datapath::{
-    Build, Datapath, DatapathError, DsrProbes, FlowRoutes, FlowSample, FlowTables, Liveness,
-    ResolvedAddresses, TrafficKinds, Watch,
+    Build, Datapath, DatapathError, DirectLink, DirectPaths, DsrProbes, FlowRoutes, FlowSample, FlowTables,
+    Liveness, ResolvedAddresses, TrafficKinds, Watch,
 };
 pub use io::attach_point::Hook;
 pub use io::cgroup::has_root as has_cgroup_root;
@@ -32,4 +32,7 @@ pub use skep_ebpf_common::{
     SOURCE_PORT_MARK, TRACKED_MARK, TUNNEL_ADDRESSES, ViolationKey, Workload, published,
 };
 pub use skep_ebpf_common::{ADMITTED_MARK, ADMITTED_WITHOUT_DF, HISTORY_SHARED_ENTRIES, UNFILTERED_MARK};
+pub use skep_ebpf_common::{
+    DIRECT_TEST_MAGIC, DIRECT_TEST_OFFSET, DIRECT_TEST_TTL, DirectTraffic, ETHERTYPE_DIRECT_TEST,
+};
 pub use tables::*;

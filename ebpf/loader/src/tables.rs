@@ -78,6 +78,8 @@ pub struct Tables {
     pub mesh_encrypted: bool,
     /// Whether all packets between nodes go through the VXLAN device and the node's network stack.
     pub is_fast_path_off: bool,
+    /// Whether packets may go without VXLAN where [`crate::DirectPaths`] permits it.
+    pub has_direct_paths: bool,
     /// The TCP port of the node's metrics on the resolver's address. On that address, containers can reach
     /// only this port and DNS.
     pub metrics_port: Option<u16>,

@@ -37,6 +37,8 @@ impl Verdict {
     pub const MULTICAST: Self = Self(5);
     /// The fast path has decapsulated the packet, but it must go through the VXLAN device instead.
     pub const TO_DEVICE: Self = Self(6);
+    /// The packet came over a direct path, and `from_overlay` must handle it.
+    pub const TO_OVERLAY: Self = Self(7);
     /// Drop the packet, and reply with an ICMP "packet too big" error. The error has the source
     /// `scratch.reply.icmp_source_be` and reports `scratch.network.mtu`. It is sent at the end of the
     /// program.
@@ -151,6 +153,7 @@ mod tests {
             Verdict::NEIGHBOUR,
             Verdict::MULTICAST,
             Verdict::TO_DEVICE,
+            Verdict::TO_OVERLAY,
         ];
         for (at, verdict) in all.iter().enumerate() {
             assert!(!verdict.is_drop() && !verdict.needs_reply(), "{verdict:?}");

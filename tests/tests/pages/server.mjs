@@ -73,6 +73,7 @@ export class Manager {
     if (request.headers.authorization !== `Bearer ${TOKEN}`) return json(response, { message: "this link has expired" }, 401);
     const path = url.pathname.slice(4);
     const [, kind, id, rest] = path.split("/");
+    if (path === "/skep/swarm/direct") return json(response, { on: false, paths: [], warnings: [] });
     if (path === "/skep/watch") return this.watch(response);
     if (path === "/events") return response.writeHead(200).write(`${EVENTS.map((event) => JSON.stringify(event)).join("\n")}\n`);
     if (path === "/skep/flows/history") return json(response, history(url.searchParams.get("since")));

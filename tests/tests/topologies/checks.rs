@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::sniffer::Sniffer;
 use skep_tests::{Output, client};
 
+use crate::direct_paths;
 use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, Topology, address, eventually, host, words};
 
 /// The options of a batch of requests, which nearly always reaches both tasks.
@@ -18,6 +19,7 @@ pub fn run(topology: &'static Topology) -> Result<()> {
         egress,
         published_ports,
         hairpin,
+        with_direct_paths,
         topology.extra,
         allow_list,
         dead_node,
@@ -134,6 +136,26 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
             })?;
         }
     }
+    Ok(())
+}
+
+/// Repeats the checks of traffic between nodes with direct paths on.
+fn with_direct_paths(fixture: &Fixture) -> Result<()> {
+    fixture.cluster.node(1).skep(&words("net direct on"))?;
+    let get = format!("skep-testbox get http://plain/ {BATCH}");
+    eventually("a verdict on the direct path", || {
+        responses(&fixture.in_task(fixture.cluster.node(1), &get)?, 2, None)?;
+        // With an IPv6 underlay, no packet asks for a direct path.
+        match fixture.topology.is_ipv6() {
+            true => Ok(()),
+            false => direct_paths::expect(fixture, "IPv4", fixture.topology.is_one_segment),
+        }
+    })?;
+    [overlays, published_ports, hairpin]
+        .iter()
+        .try_for_each(|check| check(fixture))?;
+    fixture.cluster.node(1).skep(&words("net direct off"))?;
+    fixture.cluster.node(1).wait_until_all_applied()?;
     Ok(())
 }
 

@@ -24,6 +24,8 @@ pub struct Topology {
     pub paths: &'static [Path],
     /// Whether the network itself encrypts the traffic between nodes.
     pub is_encrypted: bool,
+    /// Whether the nodes can send each other packets without VXLAN.
+    pub is_one_segment: bool,
     pub agent_options: &'static [&'static str],
     /// Checks that only this topology needs.
     pub extra: fn(&Fixture) -> Result<()>,

@@ -2,8 +2,10 @@
 //! docs/reference/networking.md.
 
 mod checks;
+mod direct_paths;
 mod dual_stack;
 mod fixture;
+mod hostile_segment;
 mod ipv6_only;
 mod loopback;
 mod nat;
@@ -17,6 +19,7 @@ use skep_tests::suite::{self, Test, gate, slow};
 const TESTS: &[Test<()>] = &[
     slow("dual_stack", |()| dual_stack::run()),
     gate("flat", |()| checks::run(&table::FLAT)),
+    slow("hostile_segment", |()| checks::run(&table::HOSTILE_SEGMENT)),
     slow("routed", |()| checks::run(&table::ROUTED)),
     slow("nat", |()| checks::run(&table::NAT)),
     slow("vpn", |()| checks::run(&table::VPN)),

@@ -5,7 +5,7 @@ use anyhow::Result;
 use skep_tests::network;
 
 use crate::fixture::{Fixture, Path, Topology, sh};
-use crate::{checks, ipv6_only, nat, self_repair};
+use crate::{checks, hostile_segment, ipv6_only, nat, self_repair};
 
 const LAN: Path = Path {
     client: "192.168.50.250",
@@ -18,6 +18,7 @@ const BASE: Topology = Topology {
     egress: LAN.nodes,
     paths: &[LAN],
     is_encrypted: false,
+    is_one_segment: true,
     agent_options: &[],
     extra: |_| Ok(()),
 };
@@ -29,10 +30,17 @@ pub const FLAT: Topology = Topology {
     ..BASE
 };
 
+/// A LAN with direct paths, a switch that filters at times, and a machine that forges packets.
+pub const HOSTILE_SEGMENT: Topology = Topology {
+    extra: hostile_segment::checks,
+    ..BASE
+};
+
 /// Hetzner and Google Cloud: /32 addresses, no neighbours but the router, source filtering, MTU 1450. A load
 /// balancer's address is local by a route.
 pub const ROUTED: Topology = Topology {
     connect: connect_routed,
+    is_one_segment: false,
     paths: &[
         LAN,
         Path {
@@ -70,6 +78,7 @@ fn connect_routed(fixture: &Fixture) -> Result<()> {
 /// AWS, Google Cloud and Oracle: the nodes advertise public addresses that only the router knows.
 pub const NAT: Topology = Topology {
     connect: nat::connect,
+    is_one_segment: false,
     advertise: "198.51.100",
     egress: "198.51.100",
     paths: &[Path {
@@ -83,6 +92,7 @@ pub const NAT: Topology = Topology {
 /// The hosts have no IPv4 address. Their default route comes from router advertisements.
 pub const IPV6_ONLY: Topology = Topology {
     connect: ipv6_only::connect,
+    is_one_segment: false,
     advertise: "2001:db8:50::",
     internet: "[2001:db8:99::1]",
     egress: "2001:db8:50::",
@@ -97,6 +107,7 @@ pub const IPV6_ONLY: Topology = Topology {
 /// Tailscale: the swarm runs over tun devices with MTU 1280. Clients are on the LAN and on the VPN.
 pub const VPN: Topology = Topology {
     connect: connect_vpn,
+    is_one_segment: false,
     advertise: "100.64.0",
     paths: &[
         LAN,

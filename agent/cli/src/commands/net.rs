@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use skep_client::output::Output;
 
+use super::direct_paths::{self, DirectCommand};
 use super::network_egress::{self, EgressCommand};
 use super::network_policy::{self, IsolateCommand, PolicyCommand};
 use super::{swarm, tables};
@@ -24,6 +25,11 @@ pub enum NetCommand {
         #[command(subcommand)]
         command: PolicyCommand,
     },
+    /// Send packets without VXLAN between the nodes of one Ethernet segment
+    Direct {
+        #[command(subcommand)]
+        command: DirectCommand,
+    },
     /// Show how many packets this node has dropped, by reason
     Drops(Output),
     /// Show how full this node's flow tables are
@@ -41,6 +47,7 @@ pub async fn run(command: NetCommand) -> anyhow::Result<()> {
         NetCommand::Isolate { command } => network_policy::isolate(command).await,
         NetCommand::Egress { command } => network_egress::run(command).await,
         NetCommand::Policy { command } => network_policy::policy(command).await,
+        NetCommand::Direct { command } => direct_paths::run(command).await,
         NetCommand::Drops(Output { format }) => {
             format.print(&skep_client::get("/skep/net/drops").await?, tables::drops)
         }

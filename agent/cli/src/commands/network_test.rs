@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use self::peer::{ENCRYPTED, PLAIN, PeerOptions, PeerReport, SourceAddress};
 use self::report::{ClientAddress, PortResult, Results, format_results};
+use super::direct_paths;
 
 /// How long to wait for the results of all containers.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(40);
@@ -170,6 +171,9 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
     read_tasks(&mut results, &nodes).await?;
     let checks = entries.map(|(node, address)| check_published_port(node, address, local_ip, nodes.len()));
     results.entries = stream::iter(checks).buffered(MAX_CONNECTIONS).collect().await;
+    if nodes.len() > 1 {
+        results.paths = Some(direct_paths::test().await);
+    }
     Ok(results)
 }
 

@@ -38,6 +38,7 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
     };
     match (method, segments.as_slice()) {
         ("GET", ["skep", "watch"]) => Ok(Action::Forward(target(&format!("changes={can_change}")))),
+        ("GET", ["skep", "swarm", "direct"]) => Ok(Action::Forward(target(query))),
         ("GET", ["events"]) => Ok(Action::Forward(target(&swarm_events_query(query)))),
         // These requests must have no query string. With a label filter, the client could guess the value of
         // a redacted label, and see from the result whether the guess is right.

@@ -22,7 +22,7 @@ use skep_model::api::finding::Finding;
 use skep_model::api::gateway::RouterStats;
 use skep_model::api::ingress::{AddressUse, FloatingIpStatusList};
 use skep_model::api::metrics::MetricsStatus;
-use skep_model::api::net::{Drops, FlowTables, Tunnel};
+use skep_model::api::net::{Drops, FlowTables, PathInfo, Tunnel};
 use skep_model::api::progress::Progress;
 use skep_model::api::setting::ConfigResponse;
 use skep_model::api::status::Status;
@@ -320,6 +320,10 @@ impl NodeDaemon for Daemon {
 
     async fn flow_history(&self, age: Nanos) -> Result<FlowHistory, ApiError> {
         status_endpoints::flow_history(self, age).await
+    }
+
+    async fn paths(&self, with_test: bool) -> Result<Vec<PathInfo>, ApiError> {
+        status_endpoints::paths(self, with_test).await
     }
 
     async fn rekey(&self) -> Result<bool, ApiError> {

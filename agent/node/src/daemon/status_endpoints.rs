@@ -1,8 +1,7 @@
 //! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including
-//! errors and damaged files. Also rotates keys, sends test alerts and creates dashboard links. The names
-//! of the rows and columns are in `agent/cli/src/commands/tables.rs`.
-//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep floating-ip ls`, and
-//! `node_problems.rs` lists this node's problems.
+//! errors and damaged files. Also rotates keys, sends test alerts and creates dashboard links.
+//! `agent/cli/src/commands/tables.rs` names the rows and columns, `node_problems.rs` lists this node's
+//! problems, and `agent/network/src/floating_ip/core/status.rs` has the data for `skep floating-ip ls`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,7 @@ use skep_model::api::finding::{Finding, health};
 use skep_model::api::gateway::RouterStats;
 use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::metrics::MetricsStatus;
-use skep_model::api::net::{DropCount, Drops, FlowTable, FlowTables, Tunnel, TunnelPeer};
+use skep_model::api::net::{DropCount, Drops, FlowTable, FlowTables, PathInfo, Tunnel, TunnelPeer};
 use skep_model::api::status::{
     AssignmentStatus, EngineStatus, MemberStatus, NetworkStatus, Overview, PeerSummary, SessionStatus,
     Status, SwarmStatus, TaskSummary,
@@ -137,6 +136,12 @@ pub async fn flow_history(daemon: &Daemon, age: Nanos) -> Result<FlowHistory, Ap
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     let history = network.flow_history(age).await;
     history.map_err(|error| errors::error(503, chain(&error)))
+}
+
+pub async fn paths(daemon: &Daemon, with_test: bool) -> Result<Vec<PathInfo>, ApiError> {
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
+    let paths = network.paths(with_test).await;
+    paths.map_err(|error| errors::error(503, chain(&error)))
 }
 
 pub fn tunnel(daemon: &Daemon) -> Tunnel {

@@ -127,7 +127,7 @@ pub fn is_node_request(method: &str, path: &[&str]) -> bool {
         (method, path),
         (
             "GET",
-            ["skep", "node", "stats" | "flows"]
+            ["skep", "node", "stats" | "flows" | "paths"]
                 | ["skep", "node", "flows", "history"]
                 | ["skep", "dns", "status"]
                 | ["skep", "inventory", _]

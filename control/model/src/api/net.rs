@@ -65,6 +65,37 @@ pub struct TunnelPeer {
     pub tunnel: Ipv4Addr,
 }
 
+/// The body of `POST /skep/swarm/direct`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetDirectPaths {
+    pub on: bool,
+}
+
+/// The response to `GET /skep/swarm/direct` and `POST /skep/swarm/direct/test`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DirectPaths {
+    pub on: bool,
+    pub paths: Vec<PathInfo>,
+    /// Names the nodes whose paths are missing.
+    pub warnings: Vec<String>,
+}
+
+/// How packets go from one node to another. `GET /skep/node/paths` returns a list of these.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PathInfo {
+    /// `from` and `to` are host names.
+    pub from: String,
+    pub to: String,
+    /// The kinds of traffic, such as `IPv4, routing mesh`.
+    pub traffic: String,
+    /// Whether the packets go without VXLAN.
+    pub direct: bool,
+    pub reason: String,
+}
+
 /// The response to `POST /skep/net/rekey`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

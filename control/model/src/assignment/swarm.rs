@@ -63,6 +63,9 @@ pub struct SwarmAssignment {
     /// Whether the user has allowed unencrypted traffic between public addresses.
     #[prost(bool, tag = "18")]
     pub allow_public: bool,
+    /// Whether packets go without VXLAN between the nodes of one segment, where that works.
+    #[prost(bool, tag = "19")]
+    pub direct_paths: bool,
 }
 
 /// How every node serves metrics for Prometheus (`skep metrics on`).

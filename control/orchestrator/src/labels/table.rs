@@ -69,6 +69,8 @@ pub const LABELS: &[Label] = &[
         "Encrypts all networks. Set by `skep swarm encrypt-all on`"),
     label("skep.network.allow-public", &[Swarm], Keyword, &["on"], "off",
         "No warning about unencrypted networks between public addresses. Set by `skep swarm encrypt-all off --allow-public`"),
+    label("skep.network.direct", &[Swarm], Keyword, &["on"], "off",
+        "Packets go [without VXLAN](../guides/direct-paths.md) between the nodes of one segment. Set by `skep net direct on`"),
     label("skep.network.site", &[Node], Text, &[], "none",
         "Nodes [behind NAT](../guides/nat.md) with the same value reach each other at their local addresses"),
     label("skep.drain", &[Service], Duration("0", "1h"), &[], "`5s`; `60s` for downloads and uploads while another task serves",

@@ -13,9 +13,11 @@ use skep_ebpf_common::*;
 
 use crate::core::map_contents::Contents;
 use crate::io::allow_lists::AllowedSets;
+use crate::io::direct_subnets::DirectSubnets;
 use crate::io::egress_networks::EgressTable;
 use crate::io::network_set::NetworkSet;
 use crate::io::typed_map::{ArrayMap, HashTable, MapsError, PerCpuCounters, Table, TypedMap};
+use crate::tables::NetworkEntry;
 
 /// Checks that the pinned maps have this build's key and value sizes. The kernel copies as many bytes as the
 /// map declares, regardless of the buffer's size. Missing maps are skipped.
@@ -96,6 +98,7 @@ with_maps!(tables);
 pub struct Maps {
     pub contents: ContentTables,
     settings: ArrayMap<u32>,
+    direct_subnets: DirectSubnets,
     marks: HashTable<u32, u32>,
     pub local_addresses: Table<Address, LocalAddressValue>,
     pub published: Table<PublishedKey, PublishedValue>,
@@ -119,6 +122,7 @@ impl Maps {
         Ok(Self {
             contents: ContentTables::open(object)?,
             settings: TypedMap::open(object, maps::SETTINGS)?,
+            direct_subnets: DirectSubnets::open(object)?,
             marks: TypedMap::open(object, maps::NODE_LIVENESS)?,
             local_addresses: Table::open(object, maps::LOCAL_ADDRESSES)?,
             published: Table::open(object, maps::PUBLISHED)?,
@@ -149,6 +153,18 @@ impl Maps {
     /// Stores this node's underlay address, in network order. 0 turns the fast path off.
     pub fn set_own_underlay(&mut self, address_be: u32) -> Result<(), MapsError> {
         self.settings.write(Setting::OwnUnderlay as u32, &[address_be])
+    }
+
+    /// Turns direct paths on for these networks, or off with `None`. They are on only while the map has the
+    /// networks' subnets.
+    pub fn set_direct_paths(&mut self, networks: Option<&[NetworkEntry]>) -> Result<(), MapsError> {
+        let slot = Setting::DirectPaths as u32;
+        let Some(networks) = networks else {
+            self.settings.write(slot, &[0])?;
+            return self.direct_subnets.replace(&[]);
+        };
+        self.direct_subnets.replace(networks)?;
+        self.settings.write(slot, &[1])
     }
 
     /// Stores the port on which containers may read the node's metrics.

@@ -33,10 +33,10 @@ fn inner(protocol: u8, payload: usize) -> Frame {
 /// Sends the frame through a tunnel from `sender` to the first node. Returns the verdict and the outgoing
 /// frame.
 fn arrive(lab: &mut Lab, sender: Ipv4Addr, inner: &Frame) -> (Verdict, Vec<u8>) {
-    receive(lab, &encapsulated(APP, sender, inner))
+    receive(lab, &encapsulated(APP, sender, &inner.bytes()))
 }
 
-fn encapsulated(vni: u32, sender: Ipv4Addr, inner: &Frame) -> Vec<u8> {
+pub fn encapsulated(vni: u32, sender: Ipv4Addr, inner: &[u8]) -> Vec<u8> {
     let [_, a, b, c] = vni.to_be_bytes();
     let outer = Frame {
         source_mac: uplink_mac(2),
@@ -48,7 +48,7 @@ fn encapsulated(vni: u32, sender: Ipv4Addr, inner: &Frame) -> Vec<u8> {
         destination_port: 4789,
         flags: 0,
         dont_fragment: false,
-        payload: [&[8, 0, 0, 0, a, b, c, 0][..], &inner.bytes()].concat(),
+        payload: [&[8, 0, 0, 0, a, b, c, 0][..], inner].concat(),
     };
     outer.bytes()
 }
@@ -147,7 +147,7 @@ fn forwarded(port: u16, flags: u8) -> Vec<u8> {
         flags,
         ..client_frame(node_address(2), TCP, port)
     };
-    encapsulated(MESH_VNI, node_address(2), &frame)
+    encapsulated(MESH_VNI, node_address(2), &frame.bytes())
 }
 
 #[test]

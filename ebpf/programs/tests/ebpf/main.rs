@@ -7,6 +7,7 @@ mod attacks;
 mod benchmarks;
 mod cleanup;
 mod declared_maps;
+mod direct_paths;
 mod docker_user;
 mod encrypted;
 mod fast_path;

@@ -3,6 +3,8 @@
 //!
 //! Every packet must be counted. `SKEP_PACKETS` is the number of packets for each seed and program.
 
+mod direct_paths;
+
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 

@@ -4,6 +4,8 @@
 //! The programs may have evicted a flow or fragment in the meantime, so the result is a set of possible
 //! verdicts.
 
+mod direct_paths;
+
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 

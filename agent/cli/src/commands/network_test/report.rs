@@ -21,6 +21,8 @@ pub struct Results {
     pub entries: Vec<PortResult>,
     /// Whether the user has named a server outside of the swarm.
     pub has_egress_target: bool,
+    /// The formatted results of the tests of direct paths.
+    pub paths: Option<String>,
     /// The problems that each node has reported to the managers.
     pub problems: BTreeMap<String, String>,
     /// Why `problems` could not be read.
@@ -269,6 +271,7 @@ pub fn format_results(results: &Results) -> String {
     }
     let table = Vec::from_iter(table.to_string().lines().map(str::trim_end)).join("\n");
     let mut parts = vec![table, results.untested()];
+    parts.extend(results.paths.clone());
     let failures = results.failures();
     if failures.is_empty() {
         parts.push("all tests passed".to_string());

@@ -53,6 +53,7 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
         source_ports: source_ports::entries(assignments, locals),
         floating_ips: placement::entries(inputs.floating_ip_interfaces),
         mesh_encrypted: is_mesh_encrypted(assignments),
+        has_direct_paths: assignments.swarm.as_ref().is_some_and(|swarm| swarm.direct_paths),
         metrics_port: metrics_port(assignments),
         policy: rules::compile(assignments, locals),
         ..Tables::default()

@@ -95,6 +95,8 @@ pub struct Snapshot {
     /// The router of each interface's default route, by interface index.
     pub routers: BTreeMap<u32, Ipv4Addr>,
     pub routers_v6: BTreeMap<u32, Ipv6Addr>,
+    /// The routers of all routes, in all tables.
+    pub next_hops: BTreeSet<IpAddr>,
     /// The names of the interfaces that are bridges.
     pub bridges: BTreeSet<String>,
     /// The routes that Skep added to the main table, by destination.

@@ -1,7 +1,7 @@
 //! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes floating
 //! IPs from the node's own addresses. `core/interfaces.rs` uses the results.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::AddressFamily;
@@ -10,7 +10,9 @@ use netlink_packet_route::link::{
     InfoData, InfoKind, InfoPortKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType,
     LinkMessage,
 };
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType, RouteVia,
+};
 
 use crate::core::constants::ROUTE_PROTOCOL;
 use crate::links::core::interfaces::{Link, LinkLayer, Route, Snapshot, Vxlan};
@@ -38,6 +40,7 @@ pub fn is_floating_ip(message: &AddressMessage) -> bool {
 /// Adds an IPv4 route to the snapshot, if it is a default route, one of Skep's, or a local route to a single
 /// address.
 pub fn read_route(route: &RouteMessage, snapshot: &mut Snapshot) {
+    add_next_hops(&route.attributes, snapshot);
     let header = &route.header;
     if header.destination_prefix_length == 0 && header.kind == RouteType::Unicast {
         for (interface, router) in read_hops(route) {
@@ -83,6 +86,7 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
     if header.address_family != AddressFamily::Inet6 {
         return;
     }
+    add_next_hops(&route.attributes, snapshot);
     if header.destination_prefix_length == 0 && header.kind == RouteType::Unicast {
         let interfaces = read_hops(route).into_iter().map(|(interface, _)| interface);
         snapshot.default_routes_v6.extend(interfaces);
@@ -121,6 +125,24 @@ fn read_routers_v6(route: &RouteMessage) -> Vec<(u32, Ipv6Addr)> {
         }
     }
     routers
+}
+
+fn add_next_hops(attributes: &[RouteAttribute], snapshot: &mut Snapshot) {
+    for attribute in attributes {
+        match attribute {
+            RouteAttribute::Gateway(RouteAddress::Inet(router)) => {
+                snapshot.next_hops.insert(IpAddr::V4(*router));
+            }
+            RouteAttribute::Gateway(RouteAddress::Inet6(router))
+            | RouteAttribute::Via(RouteVia::Inet6(router)) => {
+                snapshot.next_hops.insert(IpAddr::V6(*router));
+            }
+            RouteAttribute::MultiPath(hops) => hops
+                .iter()
+                .for_each(|hop| add_next_hops(&hop.attributes, snapshot)),
+            _ => {}
+        }
+    }
 }
 
 /// Returns the next hops of a route, each as an interface index and an optional IPv4 router.

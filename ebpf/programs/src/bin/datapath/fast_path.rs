@@ -45,14 +45,14 @@ const DRAIN_MS: u32 = 20;
 const DECAP_L4_UDP: u64 = 1 << 10;
 
 /// Direct access to the packet's linear data.
-struct Frame {
+pub struct Frame {
     begin: usize,
     end: usize,
 }
 
 impl Frame {
     #[inline(always)]
-    fn new(context: &TcContext) -> Self {
+    pub fn new(context: &TcContext) -> Self {
         Self {
             begin: context.data(),
             end: context.data_end(),
@@ -60,25 +60,25 @@ impl Frame {
     }
 
     #[inline(always)]
-    fn has(&self, length: usize) -> bool {
+    pub fn has(&self, length: usize) -> bool {
         self.begin + length <= self.end
     }
 
     /// Reads the byte at offset `at`. The caller must check the bounds with [`Self::has`].
     #[inline(always)]
-    fn byte(&self, at: usize) -> u8 {
+    pub fn byte(&self, at: usize) -> u8 {
         // SAFETY: the verifier rejects an access without a bounds check.
         unsafe { *((self.begin + at) as *const u8) }
     }
 
     #[inline(always)]
-    fn u16_be(&self, at: usize) -> u16 {
+    pub fn u16_be(&self, at: usize) -> u16 {
         // SAFETY: as above.
         unsafe { ((self.begin + at) as *const u16).read_unaligned() }
     }
 
     #[inline(always)]
-    fn u32_be(&self, at: usize) -> u32 {
+    pub fn u32_be(&self, at: usize) -> u32 {
         // SAFETY: as above.
         unsafe { ((self.begin + at) as *const u32).read_unaligned() }
     }
@@ -102,7 +102,7 @@ pub fn is_vxlan(context: &TcContext) -> bool {
 
 /// Whether the IPv4 header at offset `at` is that of a fragment.
 #[inline(always)]
-fn is_fragment(frame: &Frame, at: usize) -> bool {
+pub fn is_fragment(frame: &Frame, at: usize) -> bool {
     const MORE_FRAGMENTS_OR_OFFSET_BE: u16 = 0x3fff_u16.to_be();
     frame.u16_be(at + 6) & MORE_FRAGMENTS_OR_OFFSET_BE != 0
 }
@@ -162,7 +162,7 @@ pub fn accepts(context: &TcContext) -> bool {
 }
 
 #[inline(always)]
-fn is_mesh(vni: u32) -> bool {
+pub fn is_mesh(vni: u32) -> bool {
     vni == mesh_vni() || vni == mesh_vni_forwarded()
 }
 
@@ -295,7 +295,7 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
         return Verdict::UNDECIDED;
     };
     // SAFETY: the buffer is per CPU, and only one program uses it at a time.
-    let EncapBuffer { fib, head, sent } = unsafe { &mut *buffer };
+    let EncapBuffer { fib, head, sent, .. } = unsafe { &mut *buffer };
     clear(fib);
     fib.family = <u32 as Family>::NUMBER;
     fib.l4_protocol = UDP;

@@ -7,7 +7,7 @@
 
 use aya_ebpf::bindings::__sk_buff;
 use skep_ebpf_common::{
-    UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY,
+    UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY, mac_key,
 };
 use skep_ebpf_programs::headers::ETHERTYPE_ARP;
 use skep_ebpf_programs::packet::Packet;
@@ -43,7 +43,7 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
         if is_discovery
             || !skb
                 .load::<6>(0)
-                .is_ok_and(|mac| as_number(mac) == as_number(uplink.bridge_mac))
+                .is_ok_and(|mac| mac_key(mac) == mac_key(uplink.bridge_mac))
         {
             return IGNORE;
         }
@@ -53,12 +53,6 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
         return IGNORE;
     }
     u32::from(uplink.flags)
-}
-
-/// Converts a MAC address to an integer, because comparing arrays would call `memcmp`.
-#[inline(always)]
-fn as_number([a, b, c, d, e, f]: [u8; 6]) -> u64 {
-    u64::from_ne_bytes([a, b, c, d, e, f, 0, 0])
 }
 
 #[inline(always)]

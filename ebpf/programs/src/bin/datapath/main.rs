@@ -12,6 +12,7 @@ mod bounded_loops;
 mod confined_ports;
 mod container;
 mod deny_list;
+mod direct_path;
 mod docker_user;
 mod family;
 mod fast_path;

@@ -12,6 +12,7 @@ use skep_ebpf_common::{
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
+use skep_ebpf_programs::mesh::flow_search::phase;
 use skep_ebpf_programs::mesh::{Action, MAX_HOPS, State};
 use skep_ebpf_programs::parse::{self, Ethernet};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -237,6 +238,16 @@ fn from_mesh<A: Family>(
     }
     if !mesh::find_port(scratch) {
         return Verdict::refuse(DropReason::NoBackend);
+    }
+    // A direct path does not carry the cursor's version, so a packet that took one returns with 0. The port
+    // was settled then, which makes the current version the right one.
+    let state = &mut scratch.mesh.state;
+    if A::KEY_BIT == 0
+        && state.action == Action::Miss
+        && state.cursor.phase == phase::FIRST
+        && state.cursor.version == 0
+    {
+        state.cursor.version = scratch.port.published.version as u16;
     }
     mesh::forward(skb, scratch)
 }

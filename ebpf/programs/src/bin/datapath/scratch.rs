@@ -10,8 +10,8 @@ use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
-    Announcement, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row, RuleKey, Sample,
-    Workload,
+    Announcement, DirectPathValue, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row,
+    RuleKey, Sample, Workload,
 };
 use skep_ebpf_programs::flood_detection::LocalHandshakes;
 use skep_ebpf_programs::flow_history::RecentKinds;
@@ -250,4 +250,6 @@ pub struct EncapBuffer {
     pub head: [u8; L3 + ENCAP_LEN],
     /// The number of packets that this CPU has encapsulated. It persists between packets.
     pub sent: u16,
+    /// A new entry for `DIRECT_PATHS`. Only its field `used` is written.
+    pub new_path: DirectPathValue,
 }

@@ -1,5 +1,5 @@
 //! Sends a packet to another node inside VXLAN. Either `fast_path.rs` or a VXLAN device adds the outer
-//! headers. This is the last step of a program.
+//! headers, unless `direct_path.rs` can send the packet without them. This is the last step of a program.
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_set_tunnel_key;
@@ -7,10 +7,10 @@ use skep_ebpf_common::{DropReason, is_tunnel_address};
 use skep_ebpf_programs::scalar::Scalar;
 use skep_ebpf_programs::verdict::Verdict;
 
-use crate::fast_path;
 use crate::maps::{NODES, node, tunnel_ifindex, vxlan_ifindex};
 use crate::skb::Skb;
 use crate::transmit::{IPV6_NODE, out_by_tunnel};
+use crate::{direct_path, fast_path};
 
 /// Transmits the packet if `verdict` is [`Verdict::TO_TUNNEL`].
 #[inline(always)]
@@ -37,6 +37,10 @@ fn transmit(skb: &mut Skb) -> Verdict {
     if !is_tunnel_address(remote) {
         if remote >= IPV6_NODE {
             return over_ipv6(skb, vni, remote - IPV6_NODE);
+        }
+        let verdict = direct_path::send(skb, vni, remote);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
         }
         let verdict = fast_path::encapsulate(skb, vni, remote);
         if verdict != Verdict::UNDECIDED {

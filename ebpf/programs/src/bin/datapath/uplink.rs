@@ -1,6 +1,6 @@
 //! Handles packets that arrive from outside for the node's addresses or for floating IPs. Each packet
 //! goes to a published port (`mesh.rs`), goes to the node itself, or is refused. Packets from outside to a
-//! container's own address are dropped.
+//! container's own address are dropped, unless they come from a node over a direct path (`direct_path.rs`).
 
 use aya_ebpf::bindings::BPF_EXIST;
 use skep_ebpf_common::{
@@ -20,8 +20,8 @@ use crate::scratch::{FROM_OUTSIDE, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::leads_to_container;
 use crate::{
-    allow_list, arp, deny_list, docker_user, flows, ipsec, liveness_echo, mesh, migration_passthrough,
-    neighbour, reject, source_ports,
+    allow_list, arp, deny_list, direct_path, docker_user, flows, ipsec, liveness_echo, mesh,
+    migration_passthrough, neighbour, reject, source_ports,
 };
 
 /// The offset of the UDP payload in an IP packet without options.
@@ -54,6 +54,10 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let form = scratch.packet.headers.form;
     // SAFETY: the value is plain integers, and user space replaces entries atomically.
     let Some(own) = (unsafe { OWN_ADDRESSES.get(scratch.packet.headers.destination_be.address()) }) else {
+        let verdict = direct_path::receive(skb, scratch);
+        if verdict != Verdict::UNDECIDED {
+            return verdict;
+        }
         if leads_to_container(skb, &scratch.packet.headers) {
             return Verdict::drop(DropReason::OtherNetwork);
         }

@@ -1,0 +1,3 @@
+//! Exchanges the test packets, and writes the permissions to the data plane.
+
+pub(crate) mod tester;
