@@ -123,7 +123,7 @@ fn measure(
         return Ok(());
     }
     let testbox = Testbox::build(smoke)?;
-    let testbed = Testbed::new(binary, &testbox)?;
+    let testbed = Testbed::new(binary, &testbox, smoke)?;
     let mut started = Vec::new();
     for comparison in comparisons {
         let mut paths = Vec::new();

@@ -14,6 +14,7 @@ use crate::bench::goal::Bound;
 
 /// The candidate without containers or tunnels. It is the ceiling for the others.
 pub const BARE: &str = "bare";
+const DIRECT: &str = "Skep without encapsulation";
 
 /// A named participant in a comparison.
 pub struct Candidate {
@@ -110,6 +111,7 @@ const OVERLAY_CPU_CANDIDATES: &[Candidate] = &[
     candidate(BARE, |testbed| Ok(testbed.baseline()?.direct_cross_node())),
     candidate("Docker Swarm", |testbed| testbed.swarm()?.cross_node(UNENCRYPTED)),
     candidate("Skep", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
+    candidate(DIRECT, |testbed| testbed.skep_direct()?.cross_node(UNENCRYPTED)),
 ];
 
 const OVERLAY_CPU_GOALS: &[Goal] = &[
@@ -127,6 +129,7 @@ const MESH_CPU_CANDIDATES: &[Candidate] = &[
     candidate("docker -p", |testbed| testbed.swarm()?.published_by_docker()),
     candidate("Swarm's mesh", Testbed::swarm_mesh),
     candidate("Skep", |testbed| testbed.skep.published_remote()),
+    candidate(DIRECT, Testbed::direct_mesh),
 ];
 
 const MESH_CPU_GOALS: &[Goal] = &[
@@ -190,7 +193,7 @@ pub const ALL: &[Comparison] = &[
         name: "CPU time, without tunnel TSO",
         workloads: &[one_thread::STREAM],
         candidates: OVERLAY_CPU_CANDIDATES,
-        subject: "Skep",
+        subject: DIRECT,
         reference: "Docker Swarm",
         goals: NO_TUNNEL_TSO_GOALS,
         nic: Some(Nic::WithoutTunnelTso),
@@ -204,7 +207,7 @@ pub const ALL: &[Comparison] = &[
             one_thread::DOWNLOAD,
         ],
         candidates: MESH_CPU_CANDIDATES,
-        subject: "Skep",
+        subject: DIRECT,
         reference: "docker -p",
         goals: MESH_CPU_GOALS,
         nic: None,
@@ -213,7 +216,7 @@ pub const ALL: &[Comparison] = &[
         name: "CPU time, mesh without tunnel TSO",
         workloads: &[one_thread::DOWNLOAD],
         candidates: MESH_CPU_CANDIDATES,
-        subject: "Skep",
+        subject: DIRECT,
         reference: "docker -p",
         goals: MESH_CPU_GOALS,
         nic: Some(Nic::WithoutTunnelTso),

@@ -4,7 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use skep_tests::client::Background;
 use skep_tests::flows::{FlowStream, is_watched};
 use skep_tests::{Cluster, Node, swarm, until};
 
@@ -14,8 +15,12 @@ use super::skep_only::{self, Measurement};
 use super::wireguard;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// A port's packets go direct only a minute after its tasks have changed.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(150);
 const PUBLISHED_PORT: u16 = 8080;
 const FORWARDED_PORT: u16 = 8081;
+/// The published port whose traffic keeps a direct path open.
+const KEEPALIVE_PORT: u16 = 8079;
 /// The container whose port `docker run` publishes.
 const PLAIN_CONTAINER: &str = "plain";
 const PREFIX_V6: &str = "2001:db8:50::";
@@ -80,6 +85,50 @@ impl Overlay {
             overlay.create_service(name, 2, &publish_options(port).each_ref().map(String::as_str))?;
         }
         Ok(overlay)
+    }
+
+    /// Starts Skep with direct paths. An idle path closes, so a little traffic runs in the background, until
+    /// the second result is dropped.
+    pub fn skep_direct(binary: PathBuf, testbox: &Testbox) -> Result<(Self, Background)> {
+        let overlay = Self::form(
+            Cluster::builder("direct").nodes(2).agent(binary).build()?,
+            testbox,
+        )?;
+        let first = overlay.cluster.node(1);
+        first.skep(&["net", "direct", "on"])?;
+        // This service starts before `keepalive`, so its port is settled when the mesh's path opens.
+        let publish = publish_options(FORWARDED_PORT);
+        overlay.create_service("elsewhere", 2, &publish.each_ref().map(String::as_str))?;
+        overlay.network(UNENCRYPTED, &[])?;
+        let options = ["--network", UNENCRYPTED.name];
+        overlay.create_service("client", 1, &options)?;
+        overlay.create_service("far", 2, &options)?;
+        let publish = format!("--publish={KEEPALIVE_PORT}:80");
+        overlay.create_service("keepalive", 2, &[publish.as_str()])?;
+        let connect =
+            |to: String| format!("while sleep 1; do busybox nc {to} </dev/null >/dev/null 2>&1; done");
+        let script = connect(format!("{} 1", overlay.address("far", UNENCRYPTED)?));
+        let (_, client) = overlay.task("client")?;
+        first
+            .engine(&["exec", "--detach", &client, "sh", "-c", &script])?
+            .ok()?;
+        let script = connect(format!("{} {KEEPALIVE_PORT}", first.address()));
+        let keepalive = overlay.cluster.client.start_program(&["sh", "-c", &script])?;
+        overlay.wait_until_direct("IPv4")?;
+        Ok((overlay, keepalive))
+    }
+
+    /// Waits until both nodes send this kind of traffic without VXLAN.
+    pub fn wait_until_direct(&self, traffic: &str) -> Result<()> {
+        until(&format!("direct paths for {traffic}"), DIRECT_TIMEOUT, || {
+            let status = self.cluster.node(1).skep(&["net", "direct", "status"])?;
+            let rows = status
+                .lines()
+                .filter(|row| row.contains(traffic) && !row.contains("VXLAN"));
+            ensure!(rows.count() == 2, "{status}");
+            Ok(Some(()))
+        })?;
+        Ok(())
     }
 
     fn form(cluster: Cluster, testbox: &Testbox) -> Result<Self> {

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::path::PathBuf;
 
 use anyhow::Result;
+use skep_tests::client::Background;
 
 use super::baseline::Baseline;
 use super::nic::Nic;
@@ -14,20 +15,26 @@ use crate::step;
 /// All setups under test, which run side by side on the machine. The baselines are created when a comparison
 /// first needs them.
 pub struct Testbed {
+    binary: PathBuf,
+    is_smoke: bool,
     testbox: Testbox,
     baseline: OnceCell<Baseline>,
     swarm: OnceCell<Overlay>,
     swarm_mesh: OnceCell<NetworkPath>,
+    skep_direct: OnceCell<(Overlay, Background)>,
     pub skep: Overlay,
 }
 
 impl Testbed {
-    pub fn new(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
+    pub fn new(binary: PathBuf, testbox: &Testbox, is_smoke: bool) -> Result<Self> {
         Ok(Self {
+            binary: binary.clone(),
+            is_smoke,
             testbox: testbox.clone(),
             baseline: OnceCell::new(),
             swarm: OnceCell::new(),
             swarm_mesh: OnceCell::new(),
+            skep_direct: OnceCell::new(),
             skep: step::timed("start two nodes of Skep", || Overlay::skep(binary, testbox))?,
         })
     }
@@ -41,6 +48,21 @@ impl Testbed {
         get_or_try_init(&self.swarm, "start two nodes of Docker Swarm", || {
             Overlay::swarm(&self.testbox)
         })
+    }
+
+    pub fn skep_direct(&self) -> Result<&Overlay> {
+        let what = "start two nodes of Skep with direct paths";
+        let start = || Overlay::skep_direct(self.binary.clone(), &self.testbox);
+        Ok(&get_or_try_init(&self.skep_direct, what, start)?.0)
+    }
+
+    /// The path through the mesh without encapsulation. A smoke run does not wait the minute until it opens.
+    pub fn direct_mesh(&self) -> Result<NetworkPath> {
+        let direct = self.skep_direct()?;
+        if !self.is_smoke {
+            direct.wait_until_direct("routing mesh")?;
+        }
+        direct.published_remote()
     }
 
     /// See [`Overlay::start_mesh`].
@@ -60,6 +82,9 @@ impl Testbed {
         self.swarm
             .get()
             .map_or(Ok(()), |swarm| swarm.set_nic(nic, is_on))?;
+        self.skep_direct
+            .get()
+            .map_or(Ok(()), |(direct, _)| direct.set_nic(nic, is_on))?;
         self.skep.set_nic(nic, is_on)
     }
 }
