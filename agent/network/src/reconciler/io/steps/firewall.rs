@@ -1,0 +1,70 @@
+//! The step that writes the node's firewall rules.
+
+use std::net::Ipv4Addr;
+
+use super::in_force;
+use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
+use crate::core::ports::published_ports;
+use crate::firewall::core::ruleset::{self, FirewallInputs};
+use crate::firewall::core::{confined_host_ports, docker_user, stale_flows};
+use crate::firewall::io::nftables;
+use crate::host_ports::core::ipv6 as host_ports_ipv6;
+use crate::mesh::core::{ipv6_hairpin, source_port_remap};
+use crate::peers::core::peer_addresses;
+use crate::reconciler::core::order::Input;
+use crate::reconciler::core::step_run::{StepResult, StepRun};
+use crate::reconciler::io::node::NetworkReconciler;
+
+impl NetworkReconciler {
+    pub(super) async fn firewall(&mut self, run: &mut StepRun) -> StepResult {
+        if run.has_changed(Input::FirewallLoss) {
+            self.features.firewall.invalidate();
+            self.features.conntrack.invalidate();
+        }
+        let values = &self.values;
+        let assignments = values.assignments.read(run);
+        let tables = values.tables.read(run);
+        let locals = values.endpoints.read(run);
+        let routed_ipv6 = values.routed_ipv6.read(run);
+        let mut ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
+        ipv6_forwards.retain(|_| self.features.input_filter.is_absent());
+        let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
+        let mut inputs = FirewallInputs {
+            ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
+            dedicated: ruleset::dedicated_ports(tables),
+            locals: locals.values().collect(),
+            gwbridge: tables.gwbridge.as_ref(),
+            open_bridges: values.open_bridges.read(run).clone(),
+            node_address: values.uplinks.read(run).source.unwrap_or(Ipv4Addr::LOCALHOST),
+            node_index: self.config.self_index,
+            data_path_port: self.config.data_path_port,
+            public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
+            extra_chains: allow_lists::chain(tables)
+                + &bridge_clients::chains(tables, values.open_bridges.read(run))
+                + &source_port_remap::chains(tables)
+                + &host_ports_ipv6::chain(&ipv6_forwards, tables)
+                + &ipv6_hairpin::chains(&ipv6_ports, tables),
+        };
+        let confined = confined_host_ports::chains(&inputs, assignments, tables);
+        inputs.extra_chains += &confined;
+        let senders = confined_bridges::confined_ports(values.bridge_ports.read(run), locals, tables);
+        inputs.extra_chains += &confined_bridges::chain(&senders, tables, inputs.ports);
+        let user_rules = *values.docker_user.read(run);
+        let mut script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
+        self.features.has_bridge_table |= !senders.is_empty();
+        if self.features.has_bridge_table {
+            script += &confined_bridges::script(&senders);
+        }
+        in_force(self.features.firewall.sync(script).await)?;
+        let mut translations = stale_flows::translations(&inputs);
+        translations.extend(stale_flows::ipv6_host_translations(&ipv6_forwards));
+        translations.extend(stale_flows::ipv6_mesh_translations(&ipv6_ports));
+        self.features
+            .conntrack
+            .sync(translations, tables, &mut run.problems);
+        if !locals.is_empty() {
+            nftables::check_forwarding(&mut run.problems)?;
+        }
+        Ok(())
+    }
+}
