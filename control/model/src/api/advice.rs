@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Advice {
-    /// What to do, in words.
+    /// The advice as text.
     pub explanation: String,
     /// A shell command without placeholders. It fixes the problem, or shows its cause.
     pub command: String,
-    /// What is lost by running the command.
+    /// The loss that the command causes.
     pub gives_up: String,
 }
 

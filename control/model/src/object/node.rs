@@ -197,7 +197,7 @@ pub struct NodeDescription {
     /// The fuller one of Docker's and Skep's disks, if it is nearly full.
     #[prost(message, optional, tag = "21")]
     pub full_disk: Option<FullDisk>,
-    /// What the node fails to put in force. Absent if there is nothing. The node's message has the causes.
+    /// The settings that the node fails to enforce, if any. The node's message has the causes.
     #[prost(message, optional, tag = "22")]
     pub unenforced: Option<Unenforced>,
 }

@@ -4,7 +4,7 @@
 /// Even without a sign of a change, at most this many checks in a row are skipped.
 const MAX_SKIPS: u32 = 11;
 
-/// What is known about the host without starting a program.
+/// Facts about the host that the agent can read without starting a program.
 #[derive(Debug, Clone, Copy)]
 pub struct Signs {
     /// Whether nftables may have changed since the last call.

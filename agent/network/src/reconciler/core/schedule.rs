@@ -53,7 +53,7 @@ impl StepState {
     }
 }
 
-/// What may not work as declared while the step fails.
+/// Returns the features that may not work while the step fails.
 fn affected_by(step: Step) -> Vec<Affected> {
     match step {
         Step::Programs | Step::Maps => vec![Affected::AllPorts, Affected::Policy],
