@@ -2,7 +2,6 @@
 //! delivers each packet before the call that sent it returns. So nothing sleeps, and the result depends only
 //! on the work along the path.
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -10,14 +9,13 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
-use nix::sys::socket::sockopt::{ReceiveTimeout, TcpCongestion};
+use nix::sys::socket::sockopt::ReceiveTimeout;
 use nix::sys::socket::{MsgFlags, MultiHeaders, recvmmsg, sendmmsg, setsockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 
 use super::cpu::cpu_time;
 use super::run::{Options, Outcome};
-use super::target::MESSAGE_SIZE;
-use super::tcp::CONGESTION_CONTROL;
+use super::target::{MESSAGE_SIZE, open, use_cubic};
 
 /// The run fails if a packet takes longer than this.
 const TIMEOUT_S: i64 = 5;
@@ -45,7 +43,8 @@ impl Server {
     fn bind(address: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         let datagrams = UdpSocket::bind(listener.local_addr()?)?;
-        // Accepted connections inherit the listener's timeout.
+        // Accepted connections inherit the listener's congestion control and timeout.
+        use_cubic(&listener)?;
         setsockopt(&listener, ReceiveTimeout, &TimeVal::seconds(TIMEOUT_S))?;
         setsockopt(&datagrams, ReceiveTimeout, &TimeVal::seconds(TIMEOUT_S))?;
         Ok(Self { listener, datagrams })
@@ -53,8 +52,7 @@ impl Server {
 
     /// Opens a connection through `address`. Returns the client's end and the server's end.
     fn connect(&self, address: SocketAddr) -> io::Result<(TcpStream, TcpStream)> {
-        let client = TcpStream::connect(address)?;
-        setsockopt(&client, ReceiveTimeout, &TimeVal::seconds(TIMEOUT_S))?;
+        let client = open(address)?;
         Ok((client, self.listener.accept()?.0))
     }
 }
@@ -122,7 +120,6 @@ fn stream(
     mut sender: &TcpStream,
     mut receiver: &TcpStream,
 ) -> io::Result<(Outcome, Duration)> {
-    setsockopt(sender, TcpCongestion, &OsString::from(CONGESTION_CONTROL))?;
     sender.set_nodelay(true)?;
     // A blocking write could wait forever, because nobody reads meanwhile.
     sender.set_nonblocking(true)?;

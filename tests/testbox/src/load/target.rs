@@ -1,15 +1,20 @@
 //! `skep-testbox target`: the server for `skep-testbox load`. It does as little work as possible, so that the
 //! benchmark measures the network. It also reports its own CPU time.
 
+use std::ffi::OsString;
 use std::io::{ErrorKind, IoSliceMut, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::sys::socket::{MsgFlags, MultiHeaders, recvmmsg};
+use nix::sys::socket::sockopt::TcpCongestion;
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, MultiHeaders, SockFlag, SockType, SockaddrStorage, connect, recvmmsg,
+    setsockopt, socket,
+};
 
 use super::cpu::{cpu_time, pin};
 use crate::arguments::Arguments;
@@ -210,8 +215,26 @@ pub fn exchange(address: SocketAddr, kind: u8) -> std::io::Result<[u8; MESSAGE_S
     }
 }
 
+/// Selects CUBIC, Linux's default, for a socket or for the connections that it accepts. A machine may be
+/// configured for BBR, with which a stream's speed depends more on pacing timers than on the network path.
+///
+/// Call this before the handshake. A connection that starts with BBR keeps pacing after a change.
+pub fn use_cubic(socket: &impl AsFd) -> nix::Result<()> {
+    setsockopt(socket, TcpCongestion, &OsString::from("cubic"))
+}
+
+/// Opens a connection. See [`use_cubic`].
 pub fn open(address: SocketAddr) -> std::io::Result<TcpStream> {
-    let connection = TcpStream::connect_timeout(&address, IO_TIMEOUT)?;
+    let family = match address {
+        SocketAddr::V4(_) => AddressFamily::Inet,
+        SocketAddr::V6(_) => AddressFamily::Inet6,
+    };
+    let socket = socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+    use_cubic(&socket)?;
+    let connection = TcpStream::from(socket);
+    // The write timeout also limits `connect`.
+    connection.set_write_timeout(Some(IO_TIMEOUT))?;
     connection.set_read_timeout(Some(IO_TIMEOUT))?;
+    connect(connection.as_raw_fd(), &SockaddrStorage::from(address))?;
     Ok(connection)
 }

@@ -1,12 +1,8 @@
 //! Sends and measures the TCP traffic for `load --kind stream`, `requests` and `connects`.
 
-use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Instant;
-
-use nix::sys::socket::setsockopt;
-use nix::sys::socket::sockopt::TcpCongestion;
 
 use super::run::{Options, Outcome};
 use super::target::{CONNECTS, MESSAGE_SIZE, REQUESTS, STREAM, exchange, first_word, open};
@@ -41,15 +37,10 @@ fn open_connection(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
     Ok(connection)
 }
 
-/// Linux's default. A machine may be configured differently, and with BBR, for example, a stream's speed
-/// depends more on timers than on the network path.
-pub const CONGESTION_CONTROL: &str = "cubic";
-
 /// Sends as many bytes as possible.
 pub fn stream(options: &Options) -> Result<Outcome, String> {
     in_parallel(options, |options| {
         let mut connection = open_connection(options, STREAM)?;
-        setsockopt(&connection, TcpCongestion, &OsString::from(CONGESTION_CONTROL))?;
         let bytes = vec![0; 256 * 1024];
         let start = Instant::now();
         while start.elapsed() < options.length {
