@@ -107,6 +107,16 @@ const CROSS_NODE_CANDIDATES: &[Candidate] = &[
     candidate("encrypted", |testbed| testbed.skep.cross_node(ENCRYPTED)),
 ];
 
+const OVERLAY_CPU_WORKLOADS: &[Workload] = &[
+    one_thread::REQUESTS,
+    one_thread::CONNECTS,
+    one_thread::DATAGRAMS,
+    one_thread::STREAM,
+];
+
+/// Omits the last candidate, whose nodes take time to start.
+const VXLAN_CPU_CANDIDATES: &[Candidate] = OVERLAY_CPU_CANDIDATES.split_at(3).0;
+
 const OVERLAY_CPU_CANDIDATES: &[Candidate] = &[
     candidate(BARE, |testbed| Ok(testbed.baseline()?.direct_cross_node())),
     candidate("Docker Swarm", |testbed| testbed.swarm()?.cross_node(UNENCRYPTED)),
@@ -119,6 +129,13 @@ const OVERLAY_CPU_GOALS: &[Goal] = &[
     goal("connects", "1/CPU s", Bound::AtLeast(1.7)),
     goal("datagrams", "1/CPU s", Bound::AtLeast(1.85)),
     goal("stream", "Gbit/CPU s", Bound::AtLeast(1.55)),
+];
+
+const DIRECT_CPU_GOALS: &[Goal] = &[
+    goal("requests", "1/CPU s", Bound::AtLeast(1.7)),
+    goal("connects", "1/CPU s", Bound::AtLeast(1.8)),
+    goal("datagrams", "1/CPU s", Bound::AtLeast(1.9)),
+    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.7)),
 ];
 
 const NO_TUNNEL_TSO_GOALS: &[Goal] = &[goal("stream", "Gbit/CPU s", Bound::AtLeast(4.0))];
@@ -177,16 +194,20 @@ const DNS_GOALS: &[Goal] = &[
 pub const ALL: &[Comparison] = &[
     Comparison {
         name: "CPU time, overlay",
-        workloads: &[
-            one_thread::REQUESTS,
-            one_thread::CONNECTS,
-            one_thread::DATAGRAMS,
-            one_thread::STREAM,
-        ],
-        candidates: OVERLAY_CPU_CANDIDATES,
+        workloads: OVERLAY_CPU_WORKLOADS,
+        candidates: VXLAN_CPU_CANDIDATES,
         subject: "Skep",
         reference: "Docker Swarm",
         goals: OVERLAY_CPU_GOALS,
+        nic: None,
+    },
+    Comparison {
+        name: "CPU time, without encapsulation",
+        workloads: OVERLAY_CPU_WORKLOADS,
+        candidates: OVERLAY_CPU_CANDIDATES,
+        subject: DIRECT,
+        reference: "Docker Swarm",
+        goals: DIRECT_CPU_GOALS,
         nic: None,
     },
     Comparison {
