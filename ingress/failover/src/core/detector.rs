@@ -95,9 +95,10 @@ struct PeerState {
     sent: Duration,
     /// When the last valid acknowledgement arrived. Initially, this is when the peer was added.
     last_ack: Duration,
-    /// The earliest times of the next regular query, and of the next query that is a reply.
+    /// The earliest time of the next regular query.
     next_query: Duration,
-    next_reply_query: Duration,
+    /// The earliest times of the next query that replies to a regular datagram, and to an urgent one.
+    next_reply_query: [Duration; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -429,7 +430,7 @@ impl PeerState {
             sent: Duration::ZERO,
             last_ack: now,
             next_query: now,
-            next_reply_query: now,
+            next_reply_query: [now; 2],
         }
     }
 

@@ -60,7 +60,8 @@ impl FailureDetector {
     }
 
     /// Whether to reply with a query, because the datagram is from a peer that this node does not probe, and
-    /// acknowledges nothing recent. Such replies are rate-limited.
+    /// acknowledges nothing recent. Such replies are rate-limited. Urgent datagrams have their own limit,
+    /// because the reply to another datagram waits for the peer's next round.
     pub fn take_reply_query(&mut self, envelope: &Envelope, now: Duration) -> bool {
         let is_stale = self
             .sent_at(envelope.ack_boot, envelope.ack_sequence, now)
@@ -68,12 +69,10 @@ impl FailureDetector {
         let Some(peer) = self.peers.get_mut(&envelope.sender) else {
             return false;
         };
-        let is_due = is_stale
-            && !peer.monitored
-            && envelope.receiver == self.self_index
-            && now >= peer.next_reply_query;
+        let next = &mut peer.next_reply_query[usize::from(envelope.is_urgent)];
+        let is_due = is_stale && !peer.monitored && envelope.receiver == self.self_index && now >= *next;
         if is_due {
-            peer.next_reply_query = now + INTERVAL / 4;
+            *next = now + INTERVAL / 4;
         }
         is_due
     }
