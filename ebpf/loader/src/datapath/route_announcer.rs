@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use skep_ebpf_common::{
@@ -18,6 +19,9 @@ use crate::io::raw_map::{RawMap, bytes};
 /// Frames are sent in bursts of this size, so that they do not overflow the queues on their path.
 const BURST_SIZE: usize = 64;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
+/// An empty table of routes is read only at every nth recount, because a read visits all its hash buckets.
+/// These reads find the uncounted routes that the previous programs have stored during an upgrade.
+const EMPTY_RECOUNTS: u32 = 30;
 
 /// Announces and expires flow routes. It has its own map handles, so it can run concurrently with
 /// [`Datapath::sync`]. All methods block.
@@ -31,6 +35,8 @@ pub struct FlowRoutes {
     marks: RawMap<u32, u32>,
     routes: RawMap<RouteKey, RouteValue>,
     counts: RawMap<u32, u32>,
+    /// The number of recounts until the table of routes is read again. 0 unless the table is empty.
+    empty_recounts_left: AtomicU32,
     socket: PacketSocket,
 }
 
@@ -49,6 +55,7 @@ impl Datapath {
             marks: RawMap::open(&self.pins, maps::NODE_LIVENESS)?,
             routes: RawMap::open(&self.pins, maps::ROUTES)?,
             counts: RawMap::open(&self.pins, maps::ROUTE_COUNTS)?,
+            empty_recounts_left: AtomicU32::new(0),
             socket: PacketSocket::open(self.config.host_peer_ifindex).map_err(DatapathError::Announce)?,
         })
     }
@@ -163,8 +170,17 @@ impl FlowRoutes {
                 buckets.insert(bucket, (count, 0));
             }
         })?;
+        // The programs count each new route, so an empty table stays empty while all counts are 0.
+        let left = self.empty_recounts_left.swap(0, Ordering::Relaxed);
+        if buckets.is_empty() && left > 1 {
+            self.empty_recounts_left.store(left - 1, Ordering::Relaxed);
+            return Ok(());
+        }
         self.routes
             .walk(|_, route| buckets.entry(route.node % ROUTE_BUCKETS).or_default().1 += 1)?;
+        if buckets.is_empty() {
+            self.empty_recounts_left.store(EMPTY_RECOUNTS, Ordering::Relaxed);
+        }
         for (bucket, (before, found)) in buckets {
             // The walk may have missed the routes that were added meanwhile.
             let added = self.counts.get(&bucket)?.unwrap_or(0).saturating_sub(before);
@@ -174,10 +190,14 @@ impl FlowRoutes {
     }
 
     /// Removes the routes that are no longer announced, and returns their number. `now` is [`Datapath::now`].
+    /// Does nothing if the last [`Self::recount`] has found no routes.
     ///
     /// # Errors
     /// When a map cannot be read or written.
     pub fn expire(&self, now: Duration) -> Result<usize, DatapathError> {
+        if self.empty_recounts_left.load(Ordering::Relaxed) > 0 {
+            return Ok(0);
+        }
         // Let no route expire right after this agent has started. Routes must be kept while their node's
         // agent is down, and this agent does not yet know which agents are down.
         if now < self.opened_at + Duration::from_secs(ROUTE_TTL_S.into()) {

@@ -463,6 +463,9 @@ fn a_node_cannot_announce_more_flows_than_its_quota() {
     let _sessions = sessions(&lab, 5);
     publish(&mut lab, 2, &[0]);
     lab.sync();
+    // The handle first finds the table empty. It must still notice the later counts and routes.
+    let handle = lab.nodes[1].with(|d| d.flow_routes()).expect("open");
+    handle.recount().expect("recount");
     let map = Map::Array(MapData::from_pin(lab.nodes[1].pin(maps::ROUTE_COUNTS)).expect("pinned"));
     let mut counts: Array<_, u32> = map.try_into().expect("typed");
     counts.set(1, u32::MAX, 0).expect("write");
@@ -472,9 +475,10 @@ fn a_node_cannot_announce_more_flows_than_its_quota() {
     sessions(&lab, 1);
     assert_eq!(routes(&lab), 0);
 
-    lab.nodes[1]
-        .with(|d| d.flow_routes()?.recount())
-        .expect("recount");
+    handle.recount().expect("recount");
     settle(&mut lab);
     assert_eq!(counts.get(&1, 0).expect("read"), 5);
+    handle.recount().expect("recount");
+    let later = Datapath::now().expect("a clock") + Duration::from_secs(600);
+    assert_eq!(handle.expire(later).expect("expire"), 5);
 }
