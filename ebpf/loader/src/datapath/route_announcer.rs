@@ -72,6 +72,12 @@ impl FlowRoutes {
     /// # Errors
     /// When a map cannot be read, or a frame cannot be sent. The other frames are still sent.
     pub fn announce(&self) -> Result<usize, DatapathError> {
+        // Only a port with several tasks can have displaced flows. The flow tables are much larger.
+        let mut has_choice = false;
+        self.published.walk(|_, port| has_choice |= port.tasks > 1)?;
+        if !has_choice {
+            return Ok(0);
+        }
         let mut by_node = BTreeMap::new();
         let mut services = BTreeMap::new();
         for flows in self.flows_by_port()?.into_values() {
