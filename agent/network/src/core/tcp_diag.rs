@@ -37,7 +37,15 @@ pub struct Dump(Vec<(SocketEntry, Connection)>);
 
 /// Builds the request for all TCP sockets of an address family, such as `AF_INET`.
 pub fn request(family: u8) -> Vec<u8> {
-    let states: u32 = !(1 << TIME_WAIT);
+    request_states(family, !(1 << TIME_WAIT))
+}
+
+/// Like [`request`], but only for listening sockets. The kernel then skips its table of connections.
+pub fn request_listeners(family: u8) -> Vec<u8> {
+    request_states(family, 1 << LISTEN)
+}
+
+fn request_states(family: u8, states: u32) -> Vec<u8> {
     let mut body = vec![family, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0];
     body.extend(states.to_ne_bytes());
     body.resize(REQUEST_SIZE, 0);
@@ -54,6 +62,13 @@ impl Dump {
             self.0.push(parse_socket(body)?);
             Some(())
         })
+    }
+
+    /// Returns the ports that accept clients from outside the container.
+    pub fn server_ports(&self) -> BTreeSet<u16> {
+        let sockets = self.0.iter().map(|(socket, _)| socket);
+        let servers = sockets.filter(|socket| socket.state == LISTEN && !socket.loopback);
+        servers.map(|socket| socket.port).collect()
     }
 
     /// Returns the connections that [`super::proc_net_tcp::Sockets::open_connections`] counts.

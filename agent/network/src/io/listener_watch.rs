@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::ports::Port;
 use crate::core::proc_net_tcp::server_ports;
-use crate::io::namespace;
+use crate::io::{namespace, tcp_diag};
 
 /// How often listening sockets are checked. A server may open its ports long after its container has started.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -87,6 +87,17 @@ async fn check<T>(
 /// # Errors
 /// When the table cannot be read.
 pub fn read_server_ports(table: &str) -> Result<BTreeSet<u16>, FileError> {
+    // A TCP table in /proc takes milliseconds, because the kernel searches the connections of all namespaces.
+    let listed = match table {
+        "tcp" => Some(tcp_diag::server_ports(libc::AF_INET)),
+        "tcp6" => Some(tcp_diag::server_ports(libc::AF_INET6)),
+        _ => None,
+    };
+    match listed {
+        Some(Ok(ports)) => return Ok(ports),
+        Some(Err(error)) => tracing::debug!(error = %chain(&error), "cannot list sockets through sock_diag"),
+        None => {}
+    }
     let path = Path::new("/proc/thread-self/net").join(table);
     // A kernel without IPv6 has no tables for it.
     let text = default_if_not_found(fs::read_to_string(&path)).on_file("read", &path)?;

@@ -1,5 +1,6 @@
-//! Queries the kernel for the TCP connections in a container's network namespace. See `core/tcp_diag.rs`.
+//! Queries the kernel for the TCP sockets in a container's network namespace. See `core/tcp_diag.rs`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use skep_common::{FileContext, FileError};
 
 use super::namespace::run_at_path;
 use super::netlink_socket;
-use crate::core::tcp_diag::{Connection, Dump, request};
+use crate::core::tcp_diag::{Connection, Dump, request, request_listeners};
 
 /// Returns the open incoming connections in a network namespace.
 ///
@@ -24,4 +25,42 @@ fn dump() -> io::Result<Vec<Connection>> {
         netlink_socket::exchange(&socket, &request(family as u8), |datagram| dump.add(datagram))?;
     }
     Ok(dump.connections())
+}
+
+/// Returns the TCP ports of an address family that accept outside clients in the calling thread's namespace.
+///
+/// # Errors
+/// The kernel lacks `CONFIG_INET_TCP_DIAG`.
+pub fn server_ports(family: i32) -> io::Result<BTreeSet<u16>> {
+    let socket = netlink_socket::open(libc::NETLINK_SOCK_DIAG)?;
+    let mut dump = Dump::default();
+    netlink_socket::exchange(&socket, &request_listeners(family as u8), |datagram| {
+        dump.add(datagram)
+    })?;
+    Ok(dump.server_ports())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn server_ports_are_listed_by_family_without_loopback() {
+        let test = std::thread::spawn(|| {
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+            let ip = std::process::Command::new("ip")
+                .args(["link", "set", "lo", "up"])
+                .status();
+            assert!(ip.unwrap().success());
+            let addresses = ["0.0.0.0:80", "127.0.0.1:81", "[::]:82", "[::1]:83"];
+            let _listeners = addresses.map(|address| TcpListener::bind(address).unwrap());
+            [libc::AF_INET, libc::AF_INET6].map(|family| server_ports(family).unwrap())
+        });
+        assert_eq!(test.join().unwrap(), [BTreeSet::from([80]), BTreeSet::from([82])]);
+    }
 }
