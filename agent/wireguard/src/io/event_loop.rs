@@ -98,17 +98,13 @@ impl EventLoop {
     }
 
     fn encrypt(&mut self) -> io::Result<()> {
-        let Self {
-            tun,
-            udp,
-            sessions,
-            buffer,
-            ..
-        } = self;
-        let mut encrypt = |packet: &[u8]| sessions.encrypt(packet, |to, datagram| udp.send(to, datagram));
+        let mut encrypt = |packet: &[u8]| {
+            self.sessions
+                .encrypt(packet, |to, datagram| self.udp.send(to, datagram))
+        };
         let mut total = 0;
         while total < TURN_BYTES
-            && let Some(length) = tun.read(buffer, &mut encrypt)?
+            && let Some(length) = self.tun.read(&mut self.buffer, &mut encrypt)?
         {
             total += length.max(MIN_READ_BYTES);
         }
@@ -116,21 +112,16 @@ impl EventLoop {
     }
 
     fn decrypt(&mut self) -> io::Result<()> {
-        let Self {
-            tun,
-            udp,
-            sessions,
-            buffer,
-            ..
-        } = self;
         let mut total = 0;
         while total < TURN_BYTES
-            && let Some(received) = udp.receive(buffer)?
+            && let Some(received) = self.udp.receive(&mut self.buffer)?
         {
-            for datagram in buffer[..received.length].chunks(received.segment_size) {
-                let packet = sessions.decrypt(received.from, datagram, |to, reply| udp.send(to, reply));
+            for datagram in self.buffer[..received.length].chunks(received.segment_size) {
+                let packet = self
+                    .sessions
+                    .decrypt(received.from, datagram, |to, reply| self.udp.send(to, reply));
                 if let Some(packet) = packet {
-                    tun.write(&packet);
+                    self.tun.write(&packet);
                 }
             }
             total += received.length.max(MIN_READ_BYTES);
