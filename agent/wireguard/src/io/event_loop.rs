@@ -22,6 +22,11 @@ use crate::core::uapi::Request;
 
 /// How often WireGuard's timers are checked.
 const TICK: Duration = Duration::from_millis(250);
+/// The longest sleep of an idle device. Its timers only send keepalives and renew sessions that still work.
+const IDLE_TICK: Duration = Duration::from_secs(2);
+/// A device is idle once it has had all sessions and no packet to send for this long. WireGuard starts a
+/// handshake 15 s after a packet that got no response.
+const IDLE_AFTER: Duration = Duration::from_secs(20);
 /// The size of the read buffer, in bytes. It holds a packet of 64 KiB with all headers.
 const BUFFER_SIZE: usize = 65 << 10;
 /// How many bytes are read in one direction before the other direction gets its turn.
@@ -58,11 +63,18 @@ impl EventLoop {
     /// Fails when the TUN device is removed.
     pub fn run(mut self) -> io::Result<Infallible> {
         let mut next_tick = Instant::now();
+        let mut idle_at = next_tick + IDLE_AFTER;
         loop {
-            let [has_outgoing, has_incoming, has_request] = self.wait(next_tick)?;
+            let deadline = if next_tick < idle_at {
+                next_tick
+            } else {
+                next_tick + (IDLE_TICK - TICK)
+            };
+            let [has_outgoing, has_incoming, has_request] = self.wait(deadline)?;
             // Timers come first, so that a process that was paused does not use expired keys.
             let now = Instant::now();
-            if now >= next_tick {
+            let is_tick = now >= next_tick;
+            if is_tick {
                 self.sessions.tick(|to, datagram| self.udp.send(to, datagram));
                 next_tick = now + TICK;
             }
@@ -79,6 +91,9 @@ impl EventLoop {
             }
             if has_request {
                 self.respond()?;
+            }
+            if has_outgoing || ((is_tick || has_request) && !self.sessions.has_all_sessions()) {
+                idle_at = now + IDLE_AFTER;
             }
         }
     }

@@ -157,6 +157,12 @@ impl Sessions {
         status
     }
 
+    /// Whether every peer has a session.
+    pub fn has_all_sessions(&self) -> bool {
+        let mut peers = self.peers.values();
+        peers.all(|session| session.noise.time_since_last_handshake().is_some())
+    }
+
     /// Encrypts a packet for the peer that has its destination address, or drops it if there is none. While
     /// the peer has no session, up to 256 packets wait for one.
     pub fn encrypt(&mut self, packet: &[u8], mut send: impl FnMut(SocketAddr, &[u8])) {
@@ -233,7 +239,8 @@ impl Sessions {
         (self.by_address.get(&ip.source) == Some(&key)).then_some(packet)
     }
 
-    /// Sends the handshakes and keepalives that are due. Must be called several times a second.
+    /// Sends the handshakes and keepalives that are due. Must be called several times a second while
+    /// packets flow.
     pub fn tick(&mut self, mut send: impl FnMut(SocketAddr, &[u8])) {
         self.by_index.retain(|index, _| self.indexes.in_use(*index));
         self.initiations = 0;

@@ -83,6 +83,18 @@ fn each_packet_reaches_only_its_peer() {
 }
 
 #[test]
+fn a_new_peer_lacks_a_session_until_its_handshake() {
+    let mut network = Network::new(2);
+    for number in [1, 2] {
+        assert!(!network.0[0].has_all_sessions());
+        assert_eq!(network.send(0, &packet(0, number)), [number]);
+    }
+    assert!(network.0[0].has_all_sessions());
+    network.0[0].apply(&put(3, 3)).unwrap();
+    assert!(!network.0[0].has_all_sessions());
+}
+
+#[test]
 fn changes_take_effect_in_established_sessions() {
     let mut network = Network::new(2);
     for number in [1, 2] {
