@@ -114,6 +114,11 @@ impl Engine {
         *self.remap.borrow()
     }
 
+    /// The Engine's data root, as of the last [`Engine::info`].
+    pub fn data_root(&self) -> Option<PathBuf> {
+        self.data_root.borrow().clone()
+    }
+
     fn client(&self, operation: &'static str, object: &str) -> Result<Docker, EngineError> {
         // Give bollard a timeout of an hour, so that this crate's own timeouts expire first. bollard requires
         // a version, but does not send it. A test checks that.
