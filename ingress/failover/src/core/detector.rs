@@ -5,13 +5,14 @@
 //!
 //! A peer is *seen* each time it acknowledges a new, recent datagram from this node. An acknowledgement needs
 //! a round trip, so both sides treat a one-way link as broken, and a replayed datagram proves nothing. A peer
-//! is *suspected* when it has not been seen within its [`AdaptiveTimeout`]. Nodes report their suspects to
-//! each other.
+//! is *suspected* when it has not been seen within its [`timeout::AdaptiveTimeout`]. Nodes report their
+//! suspects to each other.
 //!
 //! The nodes that probe a peer are its *observers*. This node *marks* a peer as dead when a majority of the
 //! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too.
 
 pub mod observers;
+mod peer;
 mod queries;
 pub mod timeout;
 mod votes;
@@ -21,7 +22,7 @@ use std::time::Duration;
 
 use super::message::Envelope;
 use observers::observers;
-use timeout::AdaptiveTimeout;
+use peer::{Latest, PeerState};
 
 /// The time between two rounds of probes.
 pub const INTERVAL: Duration = Duration::from_millis(100);
@@ -69,45 +70,6 @@ pub struct FailureDetector {
     last_in_turn: u32,
 }
 
-#[derive(Debug)]
-struct PeerState {
-    /// Whether this node and the peer probe each other. They are then each other's observers.
-    monitored: bool,
-    monitored_since: Duration,
-    observers: BTreeSet<u32>,
-    /// The latest datagram from the peer. The next datagram to the peer acknowledges it.
-    latest: Option<Latest>,
-    /// The highest sequence number that the peer has acknowledged.
-    acknowledged: u64,
-    /// When the peer was last seen, or its timer was restarted.
-    last_seen: Duration,
-    /// Whether `last_seen` is the time of a real acknowledgement. If it is not, the interval until the next
-    /// acknowledgement is not a valid sample for the adaptive timeout.
-    has_baseline: bool,
-    timeout: AdaptiveTimeout,
-    suspected: bool,
-    /// The peer's latest list of suspects, with its time of arrival.
-    report: Option<(BTreeSet<u32>, Duration)>,
-    /// Since when the peer has responded without interruption.
-    responsive_since: Option<Duration>,
-    rtt: Option<Duration>,
-    /// When the last datagram was sent to the peer.
-    sent: Duration,
-    /// When the last valid acknowledgement arrived. Initially, this is when the peer was added.
-    last_ack: Duration,
-    /// The earliest time of the next regular query.
-    next_query: Duration,
-    /// The earliest times of the next query that replies to a regular datagram, and to an urgent one.
-    next_reply_query: [Duration; 2],
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Latest {
-    boot: u64,
-    sequence: u64,
-    arrived: Duration,
-}
-
 impl FailureDetector {
     /// Creates the detector. `boot` is a random, nonzero ID for this run of the agent.
     pub fn new(self_index: u32, boot: u64, now: Duration) -> Self {
@@ -152,7 +114,7 @@ impl FailureDetector {
             let peer = self.peers.entry(index).or_insert_with(|| {
                 // A new peer is queried until it replies.
                 self.unanswered.insert(index, now);
-                PeerState::new(now)
+                PeerState::new(INTERVAL, now)
             });
             if monitored && !peer.monitored {
                 peer.monitored_since = now;
@@ -409,46 +371,6 @@ impl FailureDetector {
             .iter()
             .filter_map(|(index, peer)| Some((*index, peer.rtt?)))
             .collect()
-    }
-}
-
-impl PeerState {
-    fn new(now: Duration) -> Self {
-        Self {
-            monitored: true,
-            monitored_since: now,
-            observers: BTreeSet::new(),
-            latest: None,
-            acknowledged: 0,
-            last_seen: now,
-            has_baseline: false,
-            timeout: AdaptiveTimeout::new(INTERVAL),
-            suspected: false,
-            report: None,
-            responsive_since: None,
-            rtt: None,
-            sent: Duration::ZERO,
-            last_ack: now,
-            next_query: now,
-            next_reply_query: [now; 2],
-        }
-    }
-
-    fn restart_clock(&mut self, now: Duration) {
-        self.last_seen = now;
-        self.has_baseline = false;
-    }
-
-    fn handle_ack(&mut self, arrived: Duration) {
-        // The clock may have been restarted while the datagram waited.
-        let seen = arrived.max(self.last_seen);
-        if self.has_baseline {
-            self.timeout.record(seen - self.last_seen);
-        }
-        self.has_baseline = true;
-        self.last_seen = seen;
-        self.suspected = false;
-        self.responsive_since.get_or_insert(seen);
     }
 }
 
