@@ -64,6 +64,19 @@ fn survivor_needs_the_option_and_its_router() {
 }
 
 #[test]
+fn survivor_that_cannot_probe_gives_up() {
+    for seed in seeds(2) {
+        let mut sim = swarm(seed, 3);
+        kill(&mut sim, &[1, 3]);
+        sim.until_held_by(&[2], ms(5500));
+        sim.fail_probes(2);
+        sim.until_held_by(&[], ms(2000));
+        sim.run(ms(6000));
+        assert_eq!(sim.holders(), [0; 0], "seed {seed}");
+    }
+}
+
+#[test]
 fn node_that_booted_from_its_cache_never_claims() {
     for seed in seeds(2) {
         let mut sim = swarm(seed, 5);

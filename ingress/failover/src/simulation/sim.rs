@@ -73,6 +73,7 @@ struct SimEnvironment {
     /// Whether another node would answer an ARP probe now, and whether one answered the last probe.
     sees_holder: bool,
     was_answered: bool,
+    probes_fail: bool,
     unix_ms: u64,
 }
 
@@ -86,7 +87,9 @@ impl Environment for SimEnvironment {
     }
 
     fn probe_address(&mut self, _: u32) -> AddressProbe {
-        if std::mem::replace(&mut self.was_answered, self.sees_holder) {
+        if self.probes_fail {
+            AddressProbe::Failed
+        } else if std::mem::replace(&mut self.was_answered, self.sees_holder) {
             AddressProbe::Answered
         } else {
             AddressProbe::Unanswered
@@ -279,6 +282,10 @@ impl Sim {
 
     pub fn connected(&mut self, index: u32, connected: bool) {
         self.machine(index).environment.connected = connected;
+    }
+
+    pub fn fail_probes(&mut self, index: u32) {
+        self.machine(index).environment.probes_fail = true;
     }
 
     pub fn stop_planned(&mut self, index: u32) {

@@ -8,6 +8,8 @@ use super::environment::{AddressProbe, Context};
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// If a probe is later than this, this node was paused, and its earlier probes no longer count.
 const MAX_DELAY: Duration = Duration::from_millis(500);
+/// After this many failed probes in a row, a conflict could go unnoticed.
+const MAX_FAILURES: u8 = 5;
 
 /// Probes one address while it is polled.
 #[derive(Debug, Default)]
@@ -16,6 +18,8 @@ pub struct ConflictDetector {
     since: Option<Duration>,
     unanswered_for: Duration,
     next_probe: Duration,
+    /// The number of the latest consecutive probes that failed.
+    failures: u8,
 }
 
 impl ConflictDetector {
@@ -29,6 +33,10 @@ impl ConflictDetector {
         let series = self.since.filter(|_| now <= self.next_probe + MAX_DELAY);
         self.next_probe = now + PROBE_INTERVAL;
         let result = context.environment.probe_address(index);
+        self.failures = match result {
+            AddressProbe::Failed => self.failures.saturating_add(1),
+            AddressProbe::Answered | AddressProbe::Unanswered => 0,
+        };
         let since = series
             .filter(|_| result == AddressProbe::Unanswered)
             .unwrap_or(now);
@@ -42,8 +50,14 @@ impl ConflictDetector {
         self.unanswered_for
     }
 
+    /// Whether the probes keep failing.
+    pub fn is_failing(&self) -> bool {
+        self.failures >= MAX_FAILURES
+    }
+
     /// Discards the results so far.
     pub fn reset(&mut self) {
+        self.failures = 0;
         self.since = None;
         self.unanswered_for = Duration::ZERO;
     }

@@ -53,7 +53,11 @@ impl Address {
         };
         if !needs_probes {
             self.conflicts.reset();
-        } else if self.conflicts.poll(self.lease.index, context) && holds {
+            return;
+        }
+        let is_answered = self.conflicts.poll(self.lease.index, context);
+        // Without a majority, only the probes protect against a second holder.
+        if (is_answered && holds) || (self.conflicts.is_failing() && self.holds_without_majority()) {
             self.give_up(context);
         }
     }
