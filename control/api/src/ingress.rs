@@ -1,4 +1,4 @@
-//! Serves `/skep/floating-ips`, which lists, adds, removes and moves floating IPs. Also serves
+//! Serves `/skep/floating-ips`, which lists, adds, updates, removes and moves floating IPs. Also serves
 //! `/skep/ingress/allow` and `/skep/ingress/ipv6`, which control who may connect to published ports.
 //! `control/orchestrator/src/apply/floating_ip.rs` and `control/orchestrator/src/check/floating_ip.rs` check
 //! the changes. The agent's endpoint `/skep/node/floating-ips` shows which node holds each address.
@@ -7,13 +7,14 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use skep_model::api::ingress::{
-    AddFloatingIpRequest, AddressUse, AllowLists, FloatingIpAdded, FloatingIpMoved, Ipv6Status,
-    MoveFloatingIpRequest, ServiceAllowList, ServiceIpv6, SetAllowList, SetIpv6,
+    AddFloatingIpRequest, AddressUse, AllowLists, FloatingIpAdded, FloatingIpMoved, FloatingIpUpdated,
+    Ipv6Status, MoveFloatingIpRequest, ServiceAllowList, ServiceIpv6, SetAllowList, SetIpv6,
+    UpdateFloatingIpRequest,
 };
 use skep_model::id::object_id;
 use skep_model::{
     Address, Change, Command, CreateFloatingIp, FloatingIpId, FloatingIpSpec, MoveFloatingIp,
-    RemoveFloatingIp,
+    RemoveFloatingIp, UpdateFloatingIp,
 };
 use skep_orchestrator::check::validate_change;
 use skep_orchestrator::floating_ip::{format_ip, node_with_hook};
@@ -116,6 +117,28 @@ pub async fn remove(api: &Api, reference: &str) -> ApiResult {
     let remove = Change::RemoveFloatingIp(RemoveFloatingIp { id });
     manager.propose(remove).await?;
     empty(StatusCode::OK)
+}
+
+pub async fn update(api: &Api, reference: &str, body: Incoming) -> ApiResult {
+    let request: UpdateFloatingIpRequest = read_skep_json(body).await?;
+    if request == UpdateFloatingIpRequest::default() {
+        return Err(api_error(
+            StatusCode::BAD_REQUEST,
+            "name an option to change".to_string(),
+        ));
+    }
+    let manager = require_manager(api.daemon.membership())?;
+    let (_, address) = lookup(&manager, |state| name_lookup::floating_ip(state, reference)).await?;
+    let change = UpdateFloatingIp {
+        id: address.id.clone(),
+        allow_minority: request.allow_minority,
+    };
+    manager.propose(Change::UpdateFloatingIp(change)).await?;
+    let warning = (request.allow_minority == Some(true)).then(|| SPLIT_BRAIN_WARNING.to_string());
+    ok(&FloatingIpUpdated {
+        address: format_ip(&address),
+        warnings: Vec::from_iter(warning),
+    })
 }
 
 pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {

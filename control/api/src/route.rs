@@ -247,6 +247,7 @@ async fn route_floating_ips(api: &Api, method: &Method, rest: &[&str], call: Api
         ("GET", []) => ingress::list(api),
         ("POST", []) => ingress::create(api, call.request.into_body()).await,
         ("DELETE", [address]) => ingress::remove(api, address).await,
+        ("POST", [address, "update"]) => ingress::update(api, address, call.request.into_body()).await,
         ("POST", [address, "move"]) => ingress::move_to(api, address, call.request.into_body()).await,
         _ => Err(page_not_found()),
     }

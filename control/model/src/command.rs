@@ -21,7 +21,9 @@ use prost::{Enumeration, Message, Oneof};
 use crate::address::Address;
 use crate::cron::RunService;
 use crate::deny_list::UpdateDenyList;
-use crate::floating_ip::{CreateFloatingIp, MoveFloatingIp, RankFloatingIps, RemoveFloatingIp};
+use crate::floating_ip::{
+    CreateFloatingIp, MoveFloatingIp, RankFloatingIps, RemoveFloatingIp, UpdateFloatingIp,
+};
 use crate::join_token::{CreateJoinToken, RemoveJoinToken};
 use crate::open_enum::{OpenEnum, enum_accessors};
 use crate::policy::IsolateNetwork;
@@ -46,7 +48,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 35, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 80"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 35, 37, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 80"
     )]
     pub change: Option<Change>,
     /// The idempotency key, which distinguishes a retried command from a new command with the same content.
@@ -110,6 +112,8 @@ pub enum Change {
     RankFloatingIps(RankFloatingIps),
     #[prost(message, tag = "20")]
     MoveFloatingIp(MoveFloatingIp),
+    #[prost(message, tag = "37")]
+    UpdateFloatingIp(UpdateFloatingIp),
     #[prost(message, tag = "21")]
     RaiseLevel(RaiseLevel),
     #[prost(message, tag = "22")]

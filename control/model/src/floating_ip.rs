@@ -108,3 +108,14 @@ pub struct MoveFloatingIp {
     #[prost(message, required, tag = "2")]
     pub node_id: NodeId,
 }
+
+/// Changes the options of a floating IP. Its holder keeps it.
+#[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::prost_shim")]
+pub struct UpdateFloatingIp {
+    #[prost(message, required, tag = "1")]
+    pub id: FloatingIpId,
+    /// The new value of [`FloatingIpSpec::allow_minority`], if it changes.
+    #[prost(bool, optional, tag = "2")]
+    pub allow_minority: Option<bool>,
+}

@@ -109,6 +109,7 @@ impl ClusterState {
             Change::RemoveFloatingIp(c) => floating_ip::remove(self, at, c),
             Change::RankFloatingIps(c) => floating_ip::rank(self, at, c),
             Change::MoveFloatingIp(c) => floating_ip::move_to(self, at, c),
+            Change::UpdateFloatingIp(c) => floating_ip::update_options(self, at, c),
             Change::RaiseLevel(c) => feature_level::raise(self, at, c),
             Change::CreateSecretOrConfig(c) => secret_config::create(self, at, c),
             Change::UpdateSecretOrConfig(c) => secret_config::update(self, at, c),

@@ -30,6 +30,7 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::CreateJoinToken(c) => format!("create join token {}", c.token.id),
         Change::RemoveJoinToken(c) => format!("remove join token {}", c.id),
         Change::MoveFloatingIp(c) => format!("move floating IP {}", c.id),
+        Change::UpdateFloatingIp(c) => format!("update floating IP {}", c.id),
         Change::RunService(c) => format!("run service {}", c.service_id),
         Change::RaiseLevel(c) => format!("raise the feature level to {}", c.level),
         Change::StartMoves(_) => "move volumes".to_string(),

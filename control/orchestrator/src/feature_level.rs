@@ -47,6 +47,7 @@ fn required_level(change: &Change) -> u32 {
         | Change::RemoveFloatingIp(_)
         | Change::RankFloatingIps(_)
         | Change::MoveFloatingIp(_)
+        | Change::UpdateFloatingIp(_)
         | Change::RaiseLevel(_)
         | Change::ForceNewCluster(_)
         | Change::FinishRootRotation(_)

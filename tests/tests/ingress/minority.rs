@@ -23,10 +23,12 @@ const WAIT: Duration = Duration::from_secs(7);
 fn minority_takes_only_unanswered_addresses(fixture: &Fixture) -> Result<()> {
     for (address, prefix) in ADDRESSES {
         let cidr = format!("{address}/{prefix}");
-        let options = ["--allow-minority", "--nodes", "node.role==worker"];
+        let options = ["--nodes", "node.role==worker"];
         fixture
             .leader()?
             .skep(&[&["floating-ip", "add", cidr.as_str()][..], &options].concat())?;
+        let update = ["floating-ip", "update", address, "--allow-minority"];
+        fixture.leader()?.skep(&update)?;
         fixture.move_address(address, fixture.node(4))?;
     }
     isolated_node_waits(fixture)?;

@@ -1,5 +1,5 @@
-//! `skep floating-ip`: adds, lists, moves and removes floating IPs. Sets how long `move` waits for the target
-//! node to take over. The table columns are in `tables.rs`.
+//! `skep floating-ip`: adds, lists, moves, updates and removes floating IPs. Sets how long `move` waits for
+//! the target node to take over. The table columns are in `tables.rs`.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use skep_client::output::Output;
 use skep_host::{say, say_error};
 use skep_model::api::ingress::{
     AddFloatingIpRequest, FloatingIpAdded, FloatingIpInfo, FloatingIpMoved, FloatingIpStatus,
-    FloatingIpStatusList, HookState, Ipv6Status, MoveFloatingIpRequest,
+    FloatingIpStatusList, FloatingIpUpdated, HookState, Ipv6Status, MoveFloatingIpRequest,
+    UpdateFloatingIpRequest,
 };
 
 use super::ingress::IPV6_ENDPOINT;
@@ -68,6 +69,14 @@ pub enum FloatingIpCommand {
         #[arg(short, long)]
         detach: bool,
     },
+    /// Change the options of an address without interrupting its traffic
+    Update {
+        address: String,
+        /// Let a node that has lost the majority of the swarm take the address if no other host answers for
+        /// it. Risks a split brain
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        allow_minority: Option<bool>,
+    },
     /// Remove addresses from the swarm
     Rm {
         #[arg(required = true)]
@@ -110,6 +119,10 @@ pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
             output.format.print(addresses.as_slice(), tables::floating_ips)
         }
         FloatingIpCommand::Move { address, to, detach } => move_to(&address, to, detach).await,
+        FloatingIpCommand::Update {
+            address,
+            allow_minority,
+        } => update(&address, &UpdateFloatingIpRequest { allow_minority }).await,
         FloatingIpCommand::Rm { addresses } => remove(&addresses).await,
     }
 }
@@ -135,6 +148,16 @@ async fn add(request: &AddFloatingIpRequest) -> anyhow::Result<()> {
         say_error!(
             "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
         );
+    }
+    Ok(())
+}
+
+async fn update(address: &str, request: &UpdateFloatingIpRequest) -> anyhow::Result<()> {
+    let path = format!("/skep/floating-ips/{}/update", escape(address));
+    let FloatingIpUpdated { address, warnings } = skep_client::post(&path, request).await?;
+    say!("{address}");
+    for warning in &warnings {
+        say_error!("warning: {warning}");
     }
     Ok(())
 }

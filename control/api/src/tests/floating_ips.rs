@@ -77,6 +77,26 @@ async fn creates_and_removes_floating_ip() {
 }
 
 #[tokio::test]
+async fn update_changes_the_option_and_keeps_the_lease() {
+    let server = manager().await;
+    assert_eq!(add(&server, "192.0.2.100/24").await.0, 201);
+    let mut expected = server.get(ADDRESSES).await;
+    let path = format!("{ADDRESSES}/192.0.2.100/update");
+    for allow in [true, false] {
+        let body = json!({"allow_minority": allow});
+        let (status, updated) = server.call("POST", &path, Some(body)).await;
+        let warnings = updated["warnings"].as_array().map(Vec::len);
+        assert_eq!((status, warnings), (200, Some(usize::from(allow))), "{updated}");
+        let listed = server.get(ADDRESSES).await;
+        expected[0]["allow_minority"] = json!(allow);
+        expected[0]["updated_at"] = listed[0]["updated_at"].clone();
+        assert_eq!(listed, expected);
+    }
+    let (status, response) = server.call("POST", &path, Some(json!({}))).await;
+    assert_eq!((status, message(&response)), (400, "name an option to change"));
+}
+
+#[tokio::test]
 async fn invalid_floating_ips_are_refused() {
     let server = manager().await;
     assert_eq!(add(&server, "192.0.2.100/24").await.0, 201);

@@ -127,6 +127,20 @@ pub struct FloatingIpAdded {
     pub warnings: Vec<String>,
 }
 
+/// The body of `POST /skep/floating-ips/ADDRESS/update`. An absent field changes nothing.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct UpdateFloatingIpRequest {
+    pub allow_minority: Option<bool>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FloatingIpUpdated {
+    /// The floating IP, without its prefix length.
+    pub address: String,
+    pub warnings: Vec<String>,
+}
+
 /// The body of `POST /skep/floating-ips/ADDRESS/move`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,5 +1,5 @@
-//! Adds, removes and moves floating IPs, and limits their number. A new address must not belong to a node or
-//! to a network's subnet. An address cannot be removed while a service uses it. This module also refuses
+//! Adds, updates, removes and moves floating IPs, and limits their number. A new address must not belong to a
+//! node or to a network's subnet. An address cannot be removed while a service uses it. This module refuses
 //! invalid values of `skep.ingress.allow`, and refuses `skep.ingress.mode=dsr` if the network drops DSR
 //! packets.
 //!
@@ -76,6 +76,11 @@ fn validate_address(state: &ClusterState, spec: &FloatingIpSpec) -> Result<IpNet
             "{address} is in {subnet}, a subnet of network {name}: clients could not reach it"
         )));
     }
+    check_minority(state, spec, &address.to_string())?;
+    Ok(net)
+}
+
+fn check_minority(state: &ClusterState, spec: &FloatingIpSpec, address: &str) -> Result<(), Rejection> {
     if spec.allow_minority
         && let Some(node) = floating_ip::node_with_hook(state, spec)
     {
@@ -84,7 +89,19 @@ fn validate_address(state: &ClusterState, spec: &FloatingIpSpec) -> Result<IpNet
             node_name(node)
         )));
     }
-    Ok(net)
+    Ok(())
+}
+
+pub fn update_options(state: &mut ClusterState, at: ApplyContext, c: &UpdateFloatingIp) -> ApplyResult {
+    let mut record = Arc::unwrap_or_clone(find(state, &c.id)?);
+    let address = floating_ip::format_ip(&record);
+    if let Some(allow_minority) = c.allow_minority {
+        record.spec.allow_minority = allow_minority;
+        check_minority(state, &record.spec, &address)?;
+    }
+    at.touch(&mut record.meta);
+    state.floating_ips.insert(c.id.clone(), Arc::new(record));
+    Ok(Applied::default())
 }
 
 fn has_address(node: &Node, address: IpAddr) -> bool {

@@ -122,6 +122,23 @@ fn an_address_that_a_hook_may_move_needs_a_majority() {
     assert_eq!(create("node.hostname==n00").rejection, None);
 }
 
+#[test]
+fn an_update_cannot_allow_a_minority_for_a_hook() {
+    let mut world = swarm(1, 1);
+    let mut cloud = node("cloud");
+    cloud.description.as_mut().unwrap().provider = Some(ProviderReport::default());
+    world.apply(Change::CreateNode(CreateNode { node: cloud }));
+    let mut update = |allow| {
+        world.apply(Change::UpdateFloatingIp(UpdateFloatingIp {
+            id: "a00".into(),
+            allow_minority: Some(allow),
+        }))
+    };
+    let rejection = update(true).rejection.unwrap();
+    assert!(rejection.message.contains("node cloud has a floating IP hook"));
+    assert_eq!(update(false).rejection, None);
+}
+
 /// Applies `--force-new-cluster` on m1, which has the index 1. The index of n00 is 2.
 fn recover(world: &mut World) {
     let applied = world.apply(Change::ForceNewCluster(ForceNewCluster {

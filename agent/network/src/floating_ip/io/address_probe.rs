@@ -21,7 +21,7 @@ use crate::links::core::interfaces::Snapshot;
 const PROBE_COUNT: usize = 3;
 const PROBE_WAIT: Duration = Duration::from_millis(200);
 /// The pause before an answer is confirmed. A node answers for a removed floating IP until it learns of the
-/// removal, and users change an address's options by removing and adding it.
+/// removal, and users change an address's interface by removing and adding it.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(1);
 
 /// Probes an address that is about to become a floating IP, on the interface that would carry it here.
