@@ -1,7 +1,7 @@
 //! Gathers the evidence for the conditions of `control/orchestrator/src/conditions.rs`, and lists the health
 //! issues that this node shows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_acme::core::domain_sets::routing_table;
@@ -56,6 +56,10 @@ pub fn gather_evidence(
             .filter(|id| *id != 0 && manager.is_reachable(*id))
             .collect(),
         floating_ip_holders: context.network().map(|network| floating_ip_holders(&network)),
+        floating_ip_conflicts: context
+            .network()
+            .map(|network| floating_ip_conflicts(&network))
+            .unwrap_or_default(),
         certificates: certificates(&inventory),
         first_orders: first_orders(&inventory),
         routes: cache.routes.as_ref().map(routes).unwrap_or_default(),
@@ -89,6 +93,12 @@ fn floating_ip_holders(network: &Network) -> BTreeMap<u32, Holder> {
         Some((*index, holder))
     });
     held.collect()
+}
+
+fn floating_ip_conflicts(network: &Network) -> BTreeSet<u32> {
+    let leases = network.floating_ip_owners().borrow().clone();
+    let conflicts = leases.iter().filter(|(_, lease)| lease.has_conflict());
+    conflicts.map(|(index, _)| *index).collect()
 }
 
 fn routes(table: &Table) -> BTreeMap<String, Vec<String>> {

@@ -132,6 +132,7 @@ pub async fn update(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let change = UpdateFloatingIp {
         id: address.id.clone(),
         allow_minority: request.allow_minority,
+        end_recovery: request.end_recovery,
     };
     manager.propose(Change::UpdateFloatingIp(change)).await?;
     let warning = (request.allow_minority == Some(true)).then(|| SPLIT_BRAIN_WARNING.to_string());

@@ -56,6 +56,10 @@ pub struct FloatingIp {
     /// a restore. While there are any, a node holds the address only if no other host answers for it.
     #[prost(uint32, repeated, tag = "9")]
     pub stale_nodes: Vec<u32>,
+    /// Whether the address has been through a recovery. Lost hosts can return even after their nodes were
+    /// removed, so the holder keeps probing for them. Only a user clears this flag.
+    #[prost(bool, tag = "10")]
+    pub is_recovered: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -118,4 +122,7 @@ pub struct UpdateFloatingIp {
     /// The new value of [`FloatingIpSpec::allow_minority`], if it changes.
     #[prost(bool, optional, tag = "2")]
     pub allow_minority: Option<bool>,
+    /// Whether to clear [`FloatingIp::is_recovered`].
+    #[prost(bool, tag = "3")]
+    pub end_recovery: bool,
 }

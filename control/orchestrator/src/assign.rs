@@ -340,6 +340,7 @@ fn floating_ips(state: &ClusterState) -> Vec<FloatingIpAssignment> {
             epoch: address.epoch,
             owners: address.owners.clone(),
             stale_nodes: address.stale_nodes.clone(),
+            is_recovered: address.is_recovered,
             allow_minority: address.spec.allow_minority,
             observers: address.observers.clone(),
             dedicated: dedicated_ips.contains(&parsed.ip()),

@@ -45,6 +45,7 @@ fn lease() -> Lease {
         owners: NODES.to_vec(),
         observers: NODES.to_vec(),
         stale_nodes: Vec::new(),
+        is_recovered: false,
     }
 }
 
@@ -93,6 +94,7 @@ fn samples() -> Vec<Vec<u8>> {
         }),
         Part::Transfer { index, number, to: 2 },
         Part::Refuse { index },
+        Part::Conflict { index },
         Part::Release { index, number },
         Part::Holder { index, tenure },
         Part::Config(Lease { epoch: 2, ..lease() }),

@@ -76,6 +76,9 @@ pub enum FloatingIpCommand {
         /// it. Risks a split brain
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         allow_minority: Option<bool>,
+        /// Stop probing for the hosts that were lost before a recovery of the swarm. They must never return
+        #[arg(long)]
+        end_recovery: bool,
     },
     /// Remove addresses from the swarm
     Rm {
@@ -122,7 +125,14 @@ pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
         FloatingIpCommand::Update {
             address,
             allow_minority,
-        } => update(&address, &UpdateFloatingIpRequest { allow_minority }).await,
+            end_recovery,
+        } => {
+            let request = UpdateFloatingIpRequest {
+                allow_minority,
+                end_recovery,
+            };
+            update(&address, &request).await
+        }
         FloatingIpCommand::Rm { addresses } => remove(&addresses).await,
     }
 }

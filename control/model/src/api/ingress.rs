@@ -132,6 +132,8 @@ pub struct FloatingIpAdded {
 #[serde(default, deny_unknown_fields)]
 pub struct UpdateFloatingIpRequest {
     pub allow_minority: Option<bool>,
+    /// Whether to stop probing for the hosts that were lost before a recovery of the swarm.
+    pub end_recovery: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -121,4 +121,7 @@ pub struct FloatingIpAssignment {
     /// Whether a node may hold the address without a majority of the observers.
     #[prost(bool, tag = "11")]
     pub allow_minority: bool,
+    /// See [`crate::FloatingIp::is_recovered`].
+    #[prost(bool, tag = "12")]
+    pub is_recovered: bool,
 }

@@ -99,6 +99,15 @@ pub fn update_options(state: &mut ClusterState, at: ApplyContext, c: &UpdateFloa
         record.spec.allow_minority = allow_minority;
         check_minority(state, &record.spec, &address)?;
     }
+    if c.end_recovery && record.is_recovered {
+        if !record.stale_nodes.is_empty() {
+            return Err(failed_precondition(format!(
+                "the recovery of {address} cannot end yet: remove the lost nodes with 'docker node rm', and wait until a minute has passed since the recovery"
+            )));
+        }
+        record.is_recovered = false;
+        record.epoch = record.epoch.saturating_add(1);
+    }
     at.touch(&mut record.meta);
     state.floating_ips.insert(c.id.clone(), Arc::new(record));
     Ok(Applied::default())
@@ -169,6 +178,7 @@ pub fn on_state_restored(state: &mut ClusterState, at: ApplyContext, manager: &N
                 .extend(record.observers.iter().copied().chain(manager));
             record.stale_nodes.sort_unstable();
             record.stale_nodes.dedup();
+            record.is_recovered = true;
             // Surviving nodes ignore an epoch that is lower than theirs, and the state may be old.
             record.epoch = record.epoch.max(generation.saturating_mul(EPOCHS_PER_GENERATION));
         });

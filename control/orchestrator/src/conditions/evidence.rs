@@ -16,6 +16,8 @@ pub struct Evidence {
     /// The holder of each floating IP, by the index of the address. An address that no node holds is absent.
     /// `None` while this node's network is not up.
     pub floating_ip_holders: Option<BTreeMap<u32, Holder>>,
+    /// The indexes of the floating IPs that have no known holder, and for which another host answers.
+    pub floating_ip_conflicts: BTreeSet<u32>,
     /// The certificates that the gateway uses, keyed by the names that they cover.
     pub certificates: BTreeMap<String, Certificate>,
     /// The orders for names that have no certificate yet, each with the error of its last attempt.

@@ -140,6 +140,9 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
             .with_findings(holder.lacks_majority.then(|| no_majority(&ip)), now)
             .with_findings(provider_failed(state, address, holder.node), now);
     }
+    if evidence.floating_ip_conflicts.contains(&address.index) {
+        return Condition::failing(&ip, conflict(address, &ip), now);
+    }
     if now.saturating_sub(address.meta.updated_at) < CLAIM_PERIOD {
         return Condition::starting(&ip);
     }
@@ -158,6 +161,22 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
         Advice::new(explanation, "skep floating-ip ls"),
     );
     Condition::failing(&ip, finding, now)
+}
+
+fn conflict(address: &FloatingIp, ip: &str) -> Finding {
+    let text = format!("another host answers for floating IP {ip}, so no node in reach takes it");
+    let explanation = if address.is_recovered {
+        "switch off the hosts that were lost before the recovery; the agent's log on an owner has the MAC \
+         address that answers"
+    } else {
+        "check that its owners and observers reach each other; the agent's log on an owner has the MAC \
+         address that answers"
+    };
+    Finding::error(
+        "floating-ip",
+        text,
+        Advice::new(explanation, "skep floating-ip ls"),
+    )
 }
 
 fn no_majority(ip: &str) -> Finding {

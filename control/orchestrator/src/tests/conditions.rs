@@ -351,6 +351,14 @@ fn a_floating_ip_without_a_majority_or_after_a_recovery_is_explained() {
             .contains("switch off the lost hosts")
     };
     assert!(found.iter().any(is_explained), "{found:?}");
+
+    swarm.evidence.floating_ip_conflicts.insert(1);
+    assert!(
+        swarm
+            .texts()
+            .concat()
+            .contains("another host answers for floating IP")
+    );
 }
 
 #[test]

@@ -132,6 +132,7 @@ fn an_update_cannot_allow_a_minority_for_a_hook() {
         world.apply(Change::UpdateFloatingIp(UpdateFloatingIp {
             id: "a00".into(),
             allow_minority: Some(allow),
+            end_recovery: false,
         }))
     };
     let rejection = update(true).rejection.unwrap();
@@ -179,6 +180,37 @@ fn a_recovery_replaces_the_observers_that_never_connect() {
         ..Default::default()
     }));
     assert_eq!(observers_and_stale_nodes(&mut world), (vec![1, 2], vec![]));
+}
+
+#[test]
+fn only_a_user_ends_the_probes_after_a_recovery() {
+    let end_recovery = || {
+        Change::UpdateFloatingIp(UpdateFloatingIp {
+            id: "a00".into(),
+            allow_minority: None,
+            end_recovery: true,
+        })
+    };
+    let mut world = swarm(2, 1);
+    recover(&mut world);
+    for id in ["n00", "n01"] {
+        set_state(&mut world, id, NodeState::Down);
+        world.apply(Change::RemoveNode(RemoveNode {
+            id: id.into(),
+            ..Default::default()
+        }));
+    }
+    let rejection = world.apply(end_recovery()).rejection.unwrap();
+    assert!(rejection.message.contains("cannot end yet"));
+
+    world.plan();
+    world.now += 120 * SECOND;
+    assert_eq!(observers_and_stale_nodes(&mut world).1, [0_u32; 0]);
+    let before = world.state.floating_ips["a00"].clone();
+    assert!(before.is_recovered);
+    assert_eq!(world.apply(end_recovery()).rejection, None);
+    let after = &world.state.floating_ips["a00"];
+    assert!(!after.is_recovered && after.epoch > before.epoch);
 }
 
 #[test]

@@ -26,7 +26,8 @@
 //!
 //! A **recovery** of the swarm replaces lost observers without such a majority. While stale nodes may still
 //! use the old observers, the new ones keep sending them the configuration. An owner then claims the address
-//! only if no host answers for it, and the holder gives it up as soon as one does.
+//! only if no host answers for it, and the holder gives it up as soon as one does. Lost hosts can return at
+//! any later time, so the holder keeps probing, and tells the other nodes when it finds one.
 //!
 //! If the user allows a **minority** to hold an address, an owner that has lost the majority takes it without
 //! grants, under the same two conditions. It keeps claiming, and yields to any holder that has a majority.
@@ -98,6 +99,7 @@ impl Leases {
             Part::Config(lease) => lease.index,
             Part::Transfer { index, .. }
             | Part::Refuse { index }
+            | Part::Conflict { index }
             | Part::Release { index, .. }
             | Part::Holder { index, .. } => *index,
             Part::Suspected(_) | Part::Withdrawn { .. } => return,
@@ -130,6 +132,12 @@ impl Leases {
     pub fn configs_for_stale_nodes(&self) -> Vec<(u32, Part)> {
         let addresses = self.addresses.values();
         addresses.flat_map(Address::configs_for_stale_nodes).collect()
+    }
+
+    /// Returns a report for each address for which another host answers this node's probes.
+    pub fn conflict_reports(&self) -> Vec<Part> {
+        let addresses = self.addresses.values();
+        addresses.filter_map(Address::conflict_report).collect()
     }
 
     /// Takes the messages to send, each with its receiver.

@@ -15,6 +15,8 @@ pub enum Reason {
     GaveUp(u32),
     /// The holder has no grants from a majority. The reason changes when it gets them.
     NoMajority,
+    /// No node is known to hold the address, but another host answers for it.
+    Conflict,
 }
 
 impl Reason {
@@ -27,6 +29,7 @@ impl Reason {
             Self::HandedOver(node) => format!("handed over by {}", name(node)),
             Self::GaveUp(node) => format!("{} gave up", name(node)),
             Self::NoMajority => "taken without a majority".to_string(),
+            Self::Conflict => "another host answers for it".to_string(),
         }
     }
 }
@@ -50,6 +53,11 @@ pub struct LeaseStatus {
 }
 
 impl LeaseStatus {
+    /// Whether another host answers for the address, and no node is known to hold it.
+    pub fn has_conflict(&self) -> bool {
+        self.reason == Reason::Conflict
+    }
+
     /// Whether a node holds the address although a majority of the observers has not granted it.
     pub fn lacks_majority(&self) -> bool {
         self.holder.is_some() && self.reason == Reason::NoMajority

@@ -27,6 +27,8 @@ pub struct Lease {
     /// The nodes that may still use the observers from before a recovery of the swarm. A majority of those
     /// observers need not overlap with a majority of the current ones.
     pub stale_nodes: Vec<u32>,
+    /// Whether hosts that were lost before a recovery may return, even if they are no longer nodes.
+    pub is_recovered: bool,
 }
 
 /// The configuration of a node's probes.

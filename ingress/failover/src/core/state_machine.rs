@@ -258,7 +258,8 @@ impl Node {
         let has_news = self.repeats > 0
             || !self.suspects.is_empty()
             || self.has_ended_tasks
-            || !self.announced.is_empty();
+            || !self.announced.is_empty()
+            || !self.leases.conflict_reports().is_empty();
         let receivers: Vec<u32> = if has_news {
             self.detector.peers().collect()
         } else {
@@ -290,6 +291,7 @@ impl Node {
         }
         let suspected = Part::Suspected(self.detector.suspected().into_iter().take(MAX_NODES).collect());
         let mut state = self.ended_tasks.parts();
+        state.extend(self.leases.conflict_reports());
         for (index, tenure) in self.leases.own_tenures() {
             state.push(Part::Holder { index, tenure });
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::leases::settled;
 use super::seeds;
-use super::sim::{Sim, State, ms};
+use super::sim::{ADDRESS, Sim, State, ms};
 
 const NODES: [u32; 3] = [1, 2, 3];
 
@@ -12,6 +12,7 @@ const NODES: [u32; 3] = [1, 2, 3];
 fn recover(sim: &mut Sim, survivors: &[u32]) {
     let nodes = sim.machines.keys().copied();
     sim.lease.stale_nodes = nodes.filter(|node| !survivors.contains(node)).collect();
+    sim.lease.is_recovered = true;
     sim.commit(survivors, survivors);
     for &node in survivors {
         sim.inform(node);
@@ -85,5 +86,51 @@ fn handover_during_a_recovery_has_no_gap() {
         sim.run(ms(2000));
         assert_eq!(sim.holders(), [2], "seed {seed}");
         assert_eq!(sim.longest_gap(start), ms(0), "seed {seed}");
+    }
+}
+
+/// Nodes 1 to 3 were lost and removed. Node 4 holds the address, and node 7 has no part in the lease.
+fn recovered_without_stale_nodes(seed: u64) -> Sim {
+    let mut sim = settled(seed, 7, &NODES, &NODES);
+    for node in NODES {
+        sim.set(node, State::Dead);
+    }
+    sim.split(&BTreeSet::from(NODES));
+    sim.lease.is_recovered = true;
+    sim.commit(&[4, 5, 6], &[4, 5, 6]);
+    (4..=7).for_each(|node| sim.inform(node));
+    sim.run(ms(2000));
+    sim.until_held_by(&[4], ms(6000));
+    sim
+}
+
+#[test]
+fn holder_yields_to_removed_nodes_and_all_nodes_learn_why() {
+    let has_conflict = |sim: &mut Sim, node| sim.machine(node).node.lease_statuses()[&ADDRESS].has_conflict();
+    for seed in seeds(2) {
+        let mut sim = recovered_without_stale_nodes(seed);
+        sim.allow_two_holders = true;
+        sim.set(1, State::Up);
+        sim.set(2, State::Up);
+        sim.until_held_by(&[1], ms(4000));
+        // No other owner may try the address.
+        sim.allow_two_holders = false;
+        sim.run(ms(5000));
+        assert!((4..=7).all(|node| has_conflict(&mut sim, node)), "seed {seed}");
+
+        sim.set(1, State::Dead);
+        sim.set(2, State::Dead);
+        sim.until_held(ms(4000));
+        sim.run(ms(1500));
+        assert!(!(4..=7).any(|node| has_conflict(&mut sim, node)), "seed {seed}");
+    }
+}
+
+#[test]
+fn failover_is_fast_again_without_stale_nodes() {
+    for seed in seeds(2) {
+        let mut sim = recovered_without_stale_nodes(seed);
+        sim.set(4, State::Dead);
+        sim.until_held(ms(1000));
     }
 }

@@ -188,6 +188,7 @@ impl Sim {
                 owners: owners.to_vec(),
                 observers: observers.to_vec(),
                 stale_nodes: Vec::new(),
+                is_recovered: false,
             },
             allows_minority: false,
             allow_two_holders: false,

@@ -32,6 +32,7 @@ pub fn leases(assignments: &Assignments) -> Vec<Lease> {
         owners: floating_ip.owners.clone(),
         observers: floating_ip.observers.clone(),
         stale_nodes: floating_ip.stale_nodes.clone(),
+        is_recovered: floating_ip.is_recovered,
     });
     leases.collect()
 }

@@ -86,7 +86,11 @@ impl Address {
     }
 
     pub fn status(&self) -> LeaseStatus {
-        self.holder_state.status()
+        let mut status = self.holder_state.status();
+        if status.holder.is_none() && self.conflicts.is_known() {
+            status.reason = Reason::Conflict;
+        }
+        status
     }
 
     pub fn own_until(&self) -> Option<Duration> {
@@ -121,6 +125,7 @@ impl Address {
             Part::Refuse { .. } => self.on_refuse(from, context.now),
             Part::Release { number, .. } => self.on_release(from, *number, context),
             Part::Holder { tenure, .. } => self.on_holder(from, tenure, context.now),
+            Part::Conflict { .. } => self.on_conflict(from, context),
             Part::Config(lease) => self.adopt(lease, context.now),
             Part::Suspected(_) | Part::Withdrawn { .. } => {}
         }
@@ -254,6 +259,7 @@ impl Address {
         // Send the next claim at once. It announces that this node is the new holder.
         self.owner.next = now;
         self.releasing = None;
+        self.conflicts.resolve();
         self.owner.end_candidacy();
     }
 
@@ -323,6 +329,7 @@ impl Address {
         let before = self.holder_state.status();
         if self.holder_state.learn(from, tenure, now) {
             self.changed |= self.holder_state.status() != before;
+            self.conflicts.resolve();
             self.owner.wait_until(now + LEASE);
             self.owner.end_candidacy();
             self.suspend_campaign(self.owner.free_at, now);
@@ -378,6 +385,10 @@ impl Address {
     fn send_release(&mut self, to: u32, number: u64) {
         let index = self.lease.index;
         self.outbox.push((to, Part::Release { index, number }));
+        // Without the report, the next owner would claim the address at once.
+        if let Some(report) = self.conflict_report() {
+            self.outbox.push((to, report));
+        }
     }
 
     fn broadcast_release(&mut self, now: Duration) {

@@ -37,6 +37,8 @@ pub enum Part {
     Holder { index: u32, tenure: Tenure },
     /// The managers' configuration of a lease. It is sent to a node whose configuration has an older epoch.
     Config(Lease),
+    /// The sender knows no holder of the address, but another host answers its probes.
+    Conflict { index: u32 },
 }
 
 /// The period during which one node holds an address.
@@ -130,6 +132,7 @@ impl Writer {
             Reason::HandedOver(node) => (3, Some(node)),
             Reason::GaveUp(node) => (4, Some(node)),
             Reason::NoMajority => (5, None),
+            Reason::Conflict => (6, None),
         };
         self.u64(tenure.term);
         self.u64(tenure.since_unix_ms);
@@ -192,6 +195,7 @@ impl Reader<'_> {
             (3, Some(node)) => Reason::HandedOver(node),
             (4, Some(node)) => Reason::GaveUp(node),
             (5, None) => Reason::NoMajority,
+            (6, None) => Reason::Conflict,
             _ => return None,
         };
         Some(Tenure {
@@ -215,6 +219,7 @@ impl Part {
             Self::Release { .. } => 7,
             Self::Holder { .. } => 8,
             Self::Config(_) => 9,
+            Self::Conflict { .. } => 10,
         }
     }
 
@@ -252,7 +257,7 @@ impl Part {
                 body.u64(*number);
                 body.u32(*to);
             }
-            Self::Refuse { index } => body.u32(*index),
+            Self::Refuse { index } | Self::Conflict { index } => body.u32(*index),
             Self::Release { index, number } => {
                 body.u32(*index);
                 body.u64(*number);
@@ -267,6 +272,7 @@ impl Part {
                 body.nodes(&lease.owners);
                 body.nodes(&lease.observers);
                 body.nodes(&lease.stale_nodes);
+                body.bytes(&[u8::from(lease.is_recovered)]);
             }
         }
     }
@@ -303,7 +309,9 @@ impl Part {
                 owners: body.nodes()?,
                 observers: body.nodes()?,
                 stale_nodes: body.nodes()?,
+                is_recovered: body.flag()?,
             }),
+            10 => Self::Conflict { index: body.u32()? },
             _ => return Some(None),
         };
         body.0.is_empty().then_some(Some(part))

@@ -110,6 +110,7 @@ fn any_part() -> impl Strategy<Value = Part> {
             to
         }),
         any::<u32>().prop_map(|index| Part::Refuse { index }),
+        any::<u32>().prop_map(|index| Part::Conflict { index }),
         (any::<u32>(), any::<u64>()).prop_map(|(index, number)| Part::Release { index, number }),
         (any::<u32>(), any_tenure()).prop_map(|(index, tenure)| Part::Holder { index, tenure }),
         (any::<u32>(), any::<u64>(), nodes(), nodes(), nodes()).prop_map(
@@ -120,6 +121,7 @@ fn any_part() -> impl Strategy<Value = Part> {
                     owners,
                     observers,
                     stale_nodes,
+                    is_recovered: epoch > u64::MAX / 2,
                 })
             }
         ),
@@ -228,9 +230,11 @@ fn wire_format_is_stable() {
                 owners: vec![3],
                 observers: vec![4],
                 stale_nodes: vec![5],
+                is_recovered: true,
             }),
-            "09 001e 00000001 0000000000000002 0001 00000003 0001 00000004 0001 00000005",
+            "09 001f 00000001 0000000000000002 0001 00000003 0001 00000004 0001 00000005 01",
         ),
+        (Part::Conflict { index: 1 }, "0a 0004 00000001"),
     ];
     for (part, expected) in parts {
         let message = Message {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Address;
 use crate::core::lease::Context;
 use crate::core::lease::claiming::rank;
+use crate::core::lease::conflicts::PROBE_INTERVAL;
 use crate::core::lease_status::Reason;
 use crate::core::message::Part;
 
@@ -17,8 +18,34 @@ const RECOVERY_WAIT: Duration = Duration::from_secs(2);
 const MINORITY_WAIT: Duration = Duration::from_secs(3);
 /// How much longer each further owner waits. Within this time, its probes find a higher-ranked holder.
 const MINORITY_RANK_WAIT: Duration = Duration::from_secs(1);
+/// How often the holder of a recovered address probes when no stale node is left. These probes are
+/// broadcasts, and last until the user ends them.
+const SLOW_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Address {
+    /// Whether a claim needs unanswered probes first. Without stale nodes, that is so only after a conflict,
+    /// so that an ordinary failover stays fast.
+    fn probes_before_claim(&self) -> bool {
+        self.is_recovering() || (self.lease.is_recovered && self.conflicts.is_known())
+    }
+
+    /// Returns the report for other nodes, if another host answers this node's probes.
+    pub fn conflict_report(&self) -> Option<Part> {
+        let index = self.lease.index;
+        self.conflicts.is_found().then_some(Part::Conflict { index })
+    }
+
+    /// Handles another node's report of a conflict. If a third node holds the address, then that holder has
+    /// answered.
+    pub(super) fn on_conflict(&mut self, from: u32, context: &mut Context<'_>) {
+        if self.holder_state.holder.is_none_or(|holder| holder == from) {
+            self.changed |= !self.conflicts.is_known();
+            self.holder_state
+                .end(Reason::GaveUp, context.environment.unix_ms());
+            self.conflicts.record(context.now);
+        }
+    }
+
     /// Whether stale nodes may grant the address without this node's observers.
     pub(super) fn is_recovering(&self) -> bool {
         !self.lease.stale_nodes.is_empty()
@@ -37,28 +64,43 @@ impl Address {
     /// Whether this node must not claim the address yet. A transfer needs no probes, because they would only
     /// find the node that hands the address over.
     pub(super) fn awaits_probes(&self) -> bool {
-        self.is_recovering()
+        self.probes_before_claim()
             && self.owner.incoming.is_none()
             && self.conflicts.unanswered_for() < RECOVERY_WAIT
     }
 
     /// Probes the address if necessary, and gives it up if another host answers.
     pub(super) fn poll_conflicts(&mut self, context: &mut Context<'_>) {
+        let was_known = self.conflicts.is_known();
+        self.conflicts.expire(context.now);
         let holds = self.owner.until().is_some();
-        let needs_probes = if holds {
-            self.owner.outgoing.is_none() && (self.is_recovering() || self.holds_without_majority())
-        } else {
-            let is_candidate = self.holder_state.holder.is_none() && self.lease.owners.contains(&self.me);
-            is_candidate && (self.is_recovering() || self.may_hold_without_majority(context))
+        let is_answered = match self.probe_interval(context) {
+            Some(interval) => self.conflicts.poll(self.lease.index, interval, context),
+            None => {
+                self.conflicts.reset();
+                false
+            }
         };
-        if !needs_probes {
-            self.conflicts.reset();
-            return;
-        }
-        let is_answered = self.conflicts.poll(self.lease.index, context);
+        self.changed |= self.conflicts.is_known() != was_known;
         // Without a majority, only the probes protect against a second holder.
         if (is_answered && holds) || (self.conflicts.is_failing() && self.holds_without_majority()) {
             self.give_up(context);
+        }
+    }
+
+    /// How often this node must probe the address. `None` if it need not.
+    fn probe_interval(&self, context: &mut Context<'_>) -> Option<Duration> {
+        if self.owner.until().is_none() {
+            let is_candidate = self.holder_state.holder.is_none() && self.lease.owners.contains(&self.me);
+            let probes =
+                is_candidate && (self.probes_before_claim() || self.may_hold_without_majority(context));
+            probes.then_some(PROBE_INTERVAL)
+        } else if self.owner.outgoing.is_some() {
+            None
+        } else if self.is_recovering() || self.holds_without_majority() {
+            Some(PROBE_INTERVAL)
+        } else {
+            self.lease.is_recovered.then_some(SLOW_PROBE_INTERVAL)
         }
     }
 

@@ -105,6 +105,7 @@ impl Swarm {
             owners: vec![1, 2, 3],
             observers: (1..=NODES).collect(),
             stale_nodes: Vec::new(),
+            is_recovered: false,
         };
         let peer = |(index, probe): (&u32, &Probe)| Peer {
             index: *index,
