@@ -36,7 +36,7 @@ pub(crate) const KINDS: [(&str, Evaluate); 16] = [
     ("service", services::conditions),
     ("cron-job", cron::conditions),
     ("published-port", network::published_ports),
-    ("floating-ip", network::floating_ips),
+    (FLOATING_IP, network::floating_ips),
     ("encryption", network::encryption),
     ("policy", network::policies),
     ("route", gateway::routes),
@@ -51,8 +51,9 @@ pub(crate) const KINDS: [(&str, Evaluate); 16] = [
     ("alert-channel", settings::alert_channel),
 ];
 
-/// The only kind whose evidence does not come from the swarm's state.
+// The evidence for these kinds does not come from the swarm's state, so it is current without a leader.
 const MANAGERS: &str = "managers";
+const FLOATING_IP: &str = "floating-ip";
 
 /// Returns the conditions of all declared objects.
 pub fn evaluate(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
@@ -90,7 +91,7 @@ pub fn evaluate(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let mut all = Vec::new();
     for (kind, evaluate) in KINDS {
         for mut condition in evaluate(state, evidence) {
-            if evidence.is_stale && kind != MANAGERS {
+            if evidence.is_stale && kind != MANAGERS && kind != FLOATING_IP {
                 condition = Condition::unknown_because(&condition.object, "this manager has no leader");
             }
             condition.kind = kind.to_string();

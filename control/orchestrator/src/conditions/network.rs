@@ -18,6 +18,8 @@ use crate::swarm_summary::{ServiceTasks, members};
 
 /// The nodes have this long to agree on a holder after a floating IP or its owners have changed.
 const CLAIM_PERIOD: Nanos = 10 * SECOND;
+const START_OBSERVERS: &str =
+    "start one of its owners and most of its observers, and check that they reach each other";
 
 /// What the nodes that are up have reported.
 struct Enforcement<'a> {
@@ -136,12 +138,22 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
         return Condition::unknown(&ip, reason, "ask another manager");
     };
     if let Some(holder) = holders.get(&address.index) {
+        let node = members(state).find(|node| node.index == holder.node);
+        if evidence.is_stale && node.is_some_and(has_hook) {
+            // The provider's response reaches this manager only through a leader.
+            return Condition::unknown_because(&ip, "this manager has no leader");
+        }
         return Condition::working(&ip, now)
-            .with_findings(holder.lacks_majority.then(|| no_majority(&ip)), now)
+            .with_findings(holder.lacks_majority.then(|| no_majority(&ip, node)), now)
             .with_findings(provider_failed(state, address, holder.node), now);
     }
     if evidence.floating_ip_conflicts.contains(&address.index) {
         return Condition::failing(&ip, conflict(address, &ip), now);
+    }
+    if evidence.is_stale {
+        // This manager may be cut off from a majority that holds the address.
+        let reason = format!("no node that this manager reaches holds floating IP {ip}");
+        return Condition::unknown(&ip, reason, Advice::new(START_OBSERVERS, "skep floating-ip ls"));
     }
     if now.saturating_sub(address.meta.updated_at) < CLAIM_PERIOD {
         return Condition::starting(&ip);
@@ -149,7 +161,7 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
     let explanation = if address.owners.is_empty() {
         "no node may hold it: start or activate a node that meets its constraints"
     } else if address.stale_nodes.is_empty() {
-        "start one of its owners and most of its observers, and check that they reach each other"
+        START_OBSERVERS
     } else {
         "the swarm was recovered, so a node takes it only if no other host answers for it: switch off the \
          lost hosts, and start one of its owners"
@@ -179,8 +191,14 @@ fn conflict(address: &FloatingIp, ip: &str) -> Finding {
     )
 }
 
-fn no_majority(ip: &str) -> Finding {
-    let text = format!("floating IP {ip} is held without a majority, so a second node may hold it too");
+fn has_hook(node: &Node) -> bool {
+    node.description.as_ref().is_some_and(|d| d.provider.is_some())
+}
+
+fn no_majority(ip: &str, holder: Option<&Node>) -> Finding {
+    let name = holder.map_or("an unknown node", node_name);
+    let text =
+        format!("floating IP {ip} is held without a majority by {name}, so a second node may hold it too");
     let explanation = "start most of its observers, and check that they reach each other";
     Finding::warning(
         "floating-ip",

@@ -303,8 +303,32 @@ fn an_object_that_stopped_working_is_reported() {
 }
 
 #[test]
-fn without_a_leader_every_object_is_unknown() {
-    for case in cases() {
+fn without_a_leader_a_floating_ip_follows_its_lease() {
+    let mut swarm = Swarm::new();
+    swarm.run("node up n1;floating-ip add 192.168.50.100/24;plan");
+    swarm.evidence.is_stale = true;
+    swarm.hold_floating_ips(false);
+    assert_eq!(swarm.states("floating-ip"), ["working"]);
+    swarm.hold_floating_ips(true);
+    assert!(
+        swarm
+            .texts()
+            .concat()
+            .contains("is held without a majority by m1")
+    );
+    swarm.evidence.floating_ip_holders = Some(BTreeMap::new());
+    assert_eq!(swarm.states("floating-ip"), ["unknown"]);
+    assert!(
+        swarm
+            .texts()
+            .concat()
+            .contains("no node that this manager reaches holds")
+    );
+}
+
+#[test]
+fn without_a_leader_every_other_object_is_unknown() {
+    for case in cases().into_iter().filter(|case| case.kind != "floating-ip") {
         let mut swarm = working(&case);
         swarm.evidence.is_stale = true;
         let states = swarm.states(case.kind);
