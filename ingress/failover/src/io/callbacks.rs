@@ -30,4 +30,7 @@ pub trait Sink: Send + 'static {
     fn probe_address(&mut self, _index: u32) -> AddressProbe {
         AddressProbe::Failed
     }
+
+    /// Runs about once a second, for periodic cleanup.
+    fn tick(&mut self) {}
 }

@@ -273,6 +273,7 @@ impl Prober {
             self.next_fault_check = self.now + FAULT_CHECK_INTERVAL;
             let path_faults = self.sources.path_faults(self.node.silences(self.now), self.now);
             replace(&self.outputs.path_faults, path_faults);
+            self.environment.0.tick();
         }
     }
 

@@ -122,6 +122,11 @@ impl AddressProber {
         (result, is_new.then_some(problem))
     }
 
+    /// Closes the sockets that no probe has used for some time.
+    pub fn close_idle(&mut self) {
+        self.sockets.close_idle();
+    }
+
     fn read_answers(&mut self, local: &LocalFloatingIps) -> Result<(), RawSocketError> {
         for reply in self.sockets.replies()? {
             for (index, placement) in &local.placements {

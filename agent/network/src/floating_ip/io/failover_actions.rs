@@ -157,6 +157,10 @@ impl Sink for NodeSink {
         }
         result
     }
+
+    fn tick(&mut self) {
+        self.prober.close_idle();
+    }
 }
 
 impl NodeSink {

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tokio::time::Instant;
 
 use crate::floating_ip::core::announce::{
     ADVERTISEMENT, ADVERTISEMENT_FRAME_LEN, ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, REPLY, parse_reply,
@@ -15,6 +17,8 @@ use crate::floating_ip::core::announce::{
 
 /// The max number of frames that one call reads from a socket. It exceeds what a socket's buffer holds.
 const BATCH: usize = 1024;
+/// A socket that has sent nothing for this long is closed. It exceeds the longest pause between two probes.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum RawSocketError {
@@ -117,8 +121,9 @@ pub struct Reply {
 /// it is first needed.
 #[derive(Debug, Default)]
 pub struct NeighbourSockets {
-    v4: Option<RawSocket>,
-    v6: Option<RawSocket>,
+    /// Each socket has the time of its last use.
+    v4: Option<(RawSocket, Instant)>,
+    v6: Option<(RawSocket, Instant)>,
 }
 
 impl NeighbourSockets {
@@ -133,11 +138,23 @@ impl NeighbourSockets {
             &mut self.v6
         };
         let socket = match slot.take() {
-            Some(socket) => socket,
+            Some((socket, _)) => socket,
             None if target.is_ipv4() => RawSocket::arp_receiver()?,
             None => RawSocket::advertisement_receiver()?,
         };
-        slot.insert(socket).send(device, frame)
+        let (socket, _) = slot.insert((socket, Instant::now()));
+        socket.send(device, frame)
+    }
+
+    /// Closes the sockets that are no longer used. While the IPv6 socket is open, the kernel runs its filter
+    /// for every IPv6 packet that the host receives.
+    pub fn close_idle(&mut self) {
+        for slot in [&mut self.v4, &mut self.v6] {
+            if let Some(idle) = slot.take_if(|(_, used)| used.elapsed() >= IDLE_TIMEOUT) {
+                // Closing a packet socket waits for an RCU grace period, and the caller must not block.
+                tokio::task::spawn_blocking(move || drop(idle));
+            }
+        }
     }
 
     /// Returns the replies that have arrived since the last call.
@@ -147,7 +164,7 @@ impl NeighbourSockets {
     pub fn replies(&self) -> Result<Vec<Reply>, RawSocketError> {
         let mut replies = Vec::new();
         let mut buffer = [0; ADVERTISEMENT_FRAME_LEN];
-        for socket in self.v4.iter().chain(&self.v6) {
+        for (socket, _) in self.v4.iter().chain(&self.v6) {
             for _ in 0..BATCH {
                 let Some((length, ifindex)) = socket.receive(&mut buffer)? else {
                     break;
@@ -176,4 +193,24 @@ pub fn devices() -> Result<BTreeMap<u32, LinkAddr>, RawSocketError> {
         Some((u32::try_from(device.ifindex()).ok()?, device))
     });
     Ok(devices.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_idle_sockets_are_closed() {
+        let open = || {
+            Some((
+                RawSocket(Socket::new(Domain::UNIX, Type::DGRAM, None).unwrap()),
+                Instant::now(),
+            ))
+        };
+        let v6 = open();
+        tokio::time::advance(IDLE_TIMEOUT).await;
+        let mut sockets = NeighbourSockets { v4: open(), v6 };
+        sockets.close_idle();
+        assert!(sockets.v4.is_some() && sockets.v6.is_none());
+    }
 }

@@ -79,6 +79,7 @@ async fn check_routers(
             next = now + REQUEST_INTERVAL;
             expire_macs(&mut macs, &replies.borrow());
             send_requests(&mut sockets, &local_floating_ips, &macs)?;
+            sockets.close_idle();
         }
     }
 }
