@@ -1,6 +1,8 @@
 //! Tests every kind of condition with an object that never worked, one that stopped working, and one whose
 //! evidence is missing. Also tests that routine events are not reported.
 
+mod floating_ips;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -303,30 +305,6 @@ fn an_object_that_stopped_working_is_reported() {
 }
 
 #[test]
-fn without_a_leader_a_floating_ip_follows_its_lease() {
-    let mut swarm = Swarm::new();
-    swarm.run("node up n1;floating-ip add 192.168.50.100/24;plan");
-    swarm.evidence.is_stale = true;
-    swarm.hold_floating_ips(false);
-    assert_eq!(swarm.states("floating-ip"), ["working"]);
-    swarm.hold_floating_ips(true);
-    assert!(
-        swarm
-            .texts()
-            .concat()
-            .contains("is held without a majority by m1")
-    );
-    swarm.evidence.floating_ip_holders = Some(BTreeMap::new());
-    assert_eq!(swarm.states("floating-ip"), ["unknown"]);
-    assert!(
-        swarm
-            .texts()
-            .concat()
-            .contains("no node that this manager reaches holds")
-    );
-}
-
-#[test]
 fn without_a_leader_every_other_object_is_unknown() {
     for case in cases().into_iter().filter(|case| case.kind != "floating-ip") {
         let mut swarm = working(&case);
@@ -349,40 +327,6 @@ fn a_node_that_has_not_reported_leaves_its_objects_unknown() {
         assert!(swarm.states(kind).contains(&"unknown"), "{kind}");
     }
     assert_eq!(swarm.texts(), ["node n1 has not reported to the leader yet"]);
-}
-
-#[test]
-fn a_floating_ip_without_a_majority_or_after_a_recovery_is_explained() {
-    let mut swarm = Swarm::new();
-    swarm.run("node up n1;floating-ip add 192.168.50.100/24;plan;advance 60");
-    swarm.hold_floating_ips(true);
-    assert!(swarm.texts().concat().contains("is held without a majority"));
-
-    swarm.evidence.floating_ip_holders = Some(BTreeMap::new());
-    let mut address = FloatingIp::clone(swarm.world.state.floating_ips.values().next().unwrap());
-    (address.owners, address.stale_nodes) = (vec![1], vec![2]);
-    swarm
-        .world
-        .state
-        .floating_ips
-        .insert(address.id.clone(), Arc::new(address));
-    let found = issues(&swarm.conditions());
-    let is_explained = |issue: &HealthIssue| {
-        issue
-            .finding
-            .advice
-            .explanation
-            .contains("switch off the lost hosts")
-    };
-    assert!(found.iter().any(is_explained), "{found:?}");
-
-    swarm.evidence.floating_ip_conflicts.insert(1);
-    assert!(
-        swarm
-            .texts()
-            .concat()
-            .contains("another host answers for floating IP")
-    );
 }
 
 #[test]
