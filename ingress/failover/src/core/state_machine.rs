@@ -254,6 +254,8 @@ impl Node {
         }
     }
 
+    /// A holder tells all peers, although that grows with the swarm. Every node sends replies through the
+    /// holder, and nothing else corrects a node soon after it has missed a change of the holder.
     fn broadcast_state(&mut self) {
         let has_news = self.repeats > 0
             || !self.suspects.is_empty()
