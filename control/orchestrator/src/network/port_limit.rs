@@ -7,9 +7,9 @@ use crate::errors::failed_precondition;
 use crate::state::ClusterState;
 
 /// The maximum number of published ports per protocol. There are two reasons for the limit. The eBPF maps
-/// hold only this many (`MAX_PUBLISHED` in `ebpf/common/src/tables.rs`). Also, each node reserves every
-/// published port, but still needs free source ports for its own connections. A node has 28,232 source ports
-/// (`net.ipv4.ip_local_port_range`).
+/// hold only this many (`MAX_PUBLISHED` in `ebpf/common/src/published_ports.rs`). Also, each node reserves
+/// every published port, but still needs free source ports for its own connections. A node has 28,232 source
+/// ports (`net.ipv4.ip_local_port_range`).
 const MAX_PUBLISHED_PORTS: usize = 20_000;
 
 fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
