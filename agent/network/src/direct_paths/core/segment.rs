@@ -47,6 +47,22 @@ pub struct Peer {
     pub link: DirectLink,
 }
 
+#[cfg(test)]
+impl Peer {
+    pub fn example(mtu: u32) -> Self {
+        Self {
+            own_address: Ipv4Addr::new(192, 0, 2, 1),
+            address: Ipv4Addr::new(192, 0, 2, 2),
+            link: DirectLink {
+                ifindex: 7,
+                own_mac: [2; 6],
+                peer_mac: [4; 6],
+                mtu,
+            },
+        }
+    }
+}
+
 pub struct Inputs<'a> {
     pub assignments: &'a Assignments,
     pub snapshot: &'a Snapshot,

@@ -258,7 +258,6 @@ fn checksum(bytes: &[u8]) -> u16 {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use skep_ebpf_loader::DirectLink;
 
     use super::*;
 
@@ -267,16 +266,7 @@ mod tests {
     }
 
     fn packets(traffic: DirectTraffic, id: u64, mtu: u32, turn: usize) -> Vec<TestPacket> {
-        let peer = Peer {
-            own_address: Ipv4Addr::new(192, 0, 2, 1),
-            address: Ipv4Addr::new(192, 0, 2, 2),
-            link: DirectLink {
-                ifindex: 7,
-                own_mac: [2; 6],
-                peer_mac: [4; 6],
-                mtu,
-            },
-        };
+        let peer = Peer::example(mtu);
         let subnets: [IpNet; 3] =
             ["10.0.1.0/24", "fd00::/64", "10.0.2.0/24"].map(|text| text.parse().unwrap());
         let round = Round {

@@ -1,9 +1,5 @@
 //! Tests when paths are tested, opened and closed, on a simulated segment.
 
-use std::net::Ipv4Addr;
-
-use skep_ebpf_loader::DirectLink;
-
 use super::*;
 use crate::direct_paths::core::segment::{Obstacle, Peer};
 
@@ -20,16 +16,7 @@ struct Node {
 
 impl Node {
     fn new(peers: u32) -> Self {
-        let peer = Peer {
-            own_address: Ipv4Addr::new(192, 0, 2, 1),
-            address: Ipv4Addr::new(192, 0, 2, 2),
-            link: DirectLink {
-                ifindex: 7,
-                own_mac: [2; 6],
-                peer_mac: [4; 6],
-                mtu: 1450,
-            },
-        };
+        let peer = Peer::example(1450);
         Self {
             paths: Paths::new(1, 4789),
             segment: Segment {
