@@ -15,7 +15,7 @@
 //! - [`pause`] stops or starves a node's processes. [`small_disk`] gives an agent a disk that tests can fill.
 //!   [`dead_plugin`] gives an Engine a volume plugin that does not respond.
 //! - [`arp_watcher`] finds the nodes that answer ARP, [`sniffer`] looks for unencrypted traffic, and
-//!   [`flows`] reads `skep flows`.
+//!   [`flows`] reads `skep flows`. [`switch_rules`] counts or drops frames on the switch.
 //! - [`images`] builds the test images. [`testbox`] builds the static program that runs inside nodes and
 //!   images.
 //! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images,
@@ -50,6 +50,7 @@ pub mod small_disk;
 pub mod sniffer;
 pub mod suite;
 pub mod swarm;
+pub mod switch_rules;
 pub mod testbox;
 pub mod tools;
 pub mod wait;

@@ -37,7 +37,8 @@ pub async fn show_local(api: &Api, query: &Query) -> ApiResult {
 }
 
 /// `GET /skep/swarm/direct`, and `POST /skep/swarm/direct/test` if `with_test` is set. The parameter `node`
-/// limits the response to the paths from the node with that id.
+/// limits the response to the paths from the node with that id. Test packets have foreign source
+/// addresses, so while direct paths are off, a test needs the parameter `force`.
 pub async fn show_all(api: &Api, query: &Query, with_test: bool) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let state = manager.state().borrow().clone();
@@ -45,7 +46,8 @@ pub async fn show_all(api: &Api, query: &Query, with_test: bool) -> ApiResult {
         on: is_on(&state),
         ..DirectPaths::default()
     };
-    if !all.on && !with_test {
+    let is_forced = with_test && query.flag("force");
+    if !all.on && !is_forced {
         return ok(&all);
     }
     let only = query.get("node");

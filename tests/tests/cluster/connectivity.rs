@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use skep_tests::health::{Repair, check_fault};
 use skep_tests::suite::{Test, gate, slow};
+use skep_tests::switch_rules::{COUNT_PATH_TESTS, SwitchRules};
 use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
@@ -238,10 +239,13 @@ fn wait_until_only_web_has_containers(cluster: &Cluster) -> Result<()> {
 fn skep_test_network_runs_all_checks_and_cleans_up(cluster: &Cluster) -> Result<()> {
     wait_until_only_web_has_containers(cluster)?;
     let before = inventory(cluster)?;
+    let switch = SwitchRules::add(cluster, &[COUNT_PATH_TESTS])?;
     let output = cluster.node(2).skep(&["test", "network"])?;
+    ensure!(switch.counts()? == [0], "direct paths were tested: {output}");
     for text in [
         "all tests passed",
         "--egress HOST:PORT",
+        "--direct-paths",
         "the client's address on node2:",
     ] {
         ensure!(output.contains(text), "{output}");

@@ -4,6 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_tests::client;
+use skep_tests::switch_rules::{COUNT_PATH_TESTS, SwitchRules};
 
 use crate::direct_paths::expect;
 use crate::fixture::{Fixture, MESH_PORT, eventually, words};
@@ -14,7 +15,10 @@ const STOP: &str = "/dev/shm/stop";
 /// Leaves direct paths on, so that the later checks use them.
 pub fn checks(fixture: &Fixture) -> Result<()> {
     let manager = fixture.cluster.node(1);
-    let output = manager.skep(&words("test network"))?;
+    let switch = SwitchRules::add(&fixture.cluster, &[COUNT_PATH_TESTS])?;
+    let output = manager.skep(&words("test network --direct-paths"))?;
+    ensure!(switch.counts()?[0] > 0, "the switch saw no test packet");
+    drop(switch);
     ensure!(
         output
             .matches("test packets pass, but direct paths are off")

@@ -11,6 +11,8 @@ use skep_model::api::net::{DirectPaths, SetDirectPaths};
 use super::tables::render_table;
 
 const ENDPOINT: &str = "/skep/swarm/direct";
+const NOT_TESTED: &str = "direct paths are off, and were not tested. --direct-paths tests them with foreign \
+                          source addresses, which some providers treat as abuse";
 
 #[derive(Debug, Subcommand)]
 pub enum DirectCommand {
@@ -39,10 +41,11 @@ pub async fn run(command: DirectCommand) -> anyhow::Result<()> {
 }
 
 /// Tests the paths between all nodes, and formats the results. A failure is part of the text, because the
-/// swarm works without direct paths.
-pub async fn test() -> String {
-    let path = format!("{ENDPOINT}/test");
+/// swarm works without direct paths. While they are off, the test runs only with `force`.
+pub async fn test(force: bool) -> String {
+    let path = format!("{ENDPOINT}/test?force={force}");
     match skep_client::post_to_nodes::<DirectPaths>(&path, &EmptyResponse {}).await {
+        Ok(results) if !results.on && !force => NOT_TESTED.to_string(),
         Ok(results) => format_paths(&results),
         Err(error) => format!("direct paths were not tested: {error:#}"),
     }

@@ -47,6 +47,9 @@ pub enum TestCommand {
         /// Also connect from every node's container to this TCP server, such as example.com:443
         #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
         egress: Option<String>,
+        /// Test direct paths even while they are off. This sends packets with foreign source addresses
+        #[arg(long)]
+        direct_paths: bool,
     },
     /// Run as a container of the test
     #[command(hide = true)]
@@ -58,7 +61,7 @@ pub enum TestCommand {
 pub async fn run(command: TestCommand) -> anyhow::Result<()> {
     match command {
         TestCommand::Peer(peer) => peer::run(peer).await,
-        TestCommand::Network { egress } => network(egress).await,
+        TestCommand::Network { egress, direct_paths } => network(egress, direct_paths).await,
     }
 }
 
@@ -69,12 +72,17 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
     }
 }
 
-async fn network(egress: Option<String>) -> anyhow::Result<()> {
+async fn network(egress: Option<String>, force_direct_paths: bool) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     // Remove the leftovers of an earlier test that was killed.
     clean_up().await?;
-    let results = interruptible(run_checks(egress), &mut interrupt, &mut terminate).await;
+    let results = interruptible(
+        run_checks(egress, force_direct_paths),
+        &mut interrupt,
+        &mut terminate,
+    )
+    .await;
     say_error!("removing the test's containers and networks");
     let removed = clean_up().await;
     let mut results = results?;
@@ -111,7 +119,7 @@ async fn create(path: &str, body: &Value) -> anyhow::Result<()> {
     skep_client::post::<IgnoredAny>(path, body).await.map(drop)
 }
 
-async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
+async fn run_checks(egress: Option<String>, force_direct_paths: bool) -> anyhow::Result<Results> {
     let mut nodes: Vec<Node> = get("/nodes").await?;
     nodes.retain(|node| {
         node.status.state == NodeState::Ready && node.spec.availability() == Availability::Active
@@ -172,7 +180,7 @@ async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
     let checks = entries.map(|(node, address)| check_published_port(node, address, local_ip, nodes.len()));
     results.entries = stream::iter(checks).buffered(MAX_CONNECTIONS).collect().await;
     if nodes.len() > 1 {
-        results.paths = Some(direct_paths::test().await);
+        results.paths = Some(direct_paths::test(force_direct_paths).await);
     }
     Ok(results)
 }
