@@ -5,6 +5,7 @@
 //! verdicts.
 
 mod direct_paths;
+mod peer_mesh;
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -190,6 +191,8 @@ pub struct Reference {
     opened: HashSet<Flow>,
     /// Flows of published ports as the task sees them.
     served: HashSet<Flow>,
+    /// The clients whose flows entered the mesh on the second node.
+    remote_clients: HashSet<Ipv4Addr>,
     fragments: HashMap<FragmentId, HashSet<(u16, u16)>>,
 }
 
@@ -226,6 +229,7 @@ impl Reference {
             vxlan: lab.nodes[0].config.vxlan_ifindex,
             opened: HashSet::new(),
             served: HashSet::new(),
+            remote_clients: HashSet::new(),
             fragments: HashMap::new(),
         }
     }
@@ -360,7 +364,7 @@ impl Reference {
                 allowed.extend(self.resolver(&packet.flow));
                 continue;
             }
-            let mut verdicts = self.served(vni, ifindex, &packet);
+            let mut verdicts = self.served(vni, ifindex, &packet, segment);
             verdicts.extend(self.leaving(vni, ifindex, &packet, segment));
             allowed.extend(verdicts);
         }
@@ -390,7 +394,7 @@ impl Reference {
     }
 
     /// Returns the verdicts for a packet that may be the reply of a published port's task.
-    fn served(&self, vni: u32, ifindex: u32, packet: &Packet) -> Allowed {
+    fn served(&self, vni: u32, ifindex: u32, packet: &Packet, segment: u32) -> Allowed {
         let ingress = |vni: u32| self.tables.networks.iter().any(|n| n.vni == vni && n.ingress);
         let mut own = self.tables.endpoints.iter().filter(|entry| ingress(entry.vni));
         let served = own.any(|entry| {
@@ -409,9 +413,12 @@ impl Reference {
             };
             may && self.served.contains(&flow)
         });
+        let is_remote = self.remote_clients.contains(&packet.flow.destination);
         match (served, packet.can_be_translated()) {
             (false, _) => Vec::new(),
+            (true, _) if is_remote && packet.is_too_big(segment, 1450) => drop(DropReason::TooBig),
             (true, false) => drop(DropReason::RewriteFailed),
+            (true, true) if is_remote => vec![self.tunnel(MESH_VNI, 2)],
             (true, true) => vec![
                 redirect(Redirect::Neighbour, self.uplink),
                 redirect(Redirect::Plain, self.host),

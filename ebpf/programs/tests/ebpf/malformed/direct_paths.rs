@@ -1,5 +1,5 @@
 //! Compares random packets with the reference while a direct path is open. The other node's packets arrive in
-//! both forms.
+//! both forms: those of its containers, and the routing mesh's requests and replies.
 
 use skep_ebpf_loader::*;
 
@@ -8,7 +8,7 @@ use crate::direct_paths::lab;
 use crate::fast_path::encapsulated;
 use crate::lab::{CLIENT, node_address, uplink_mac};
 use crate::reference::Reference;
-use crate::single_packets::{FAR, HERE, container_frame};
+use crate::single_packets::{FAR, HERE, OUTSIDE, TASK, container_frame};
 
 const ROUNDS: u32 = 5000;
 
@@ -38,45 +38,78 @@ fn both_forms_match_the_reference() {
         usual: Some(HERE),
         ..client
     };
+    let task = Entry {
+        ifindex: lab.containers[1].endpoints[1].local.expect("local").ifindex,
+        source: TASK,
+        source_mac: container_frame(TASK, OUTSIDE, 0, 0).source_mac,
+        usual: Some(OUTSIDE),
+        ..container
+    };
+    let mesh_request = Entry {
+        source: OUTSIDE,
+        usual: Some(node_address(2)),
+        ..peer
+    };
+    let mesh_reply = Entry {
+        source: node_address(1),
+        usual: Some(CLIENT),
+        ..peer
+    };
     let mut rng = SeededRng(1);
-    let mut delivered = [0; 2];
+    let mut sent = [0; 3];
+    let mut received = [[0; 2]; 3];
     lab.nodes[0].with(|datapath| {
         for _ in 0..ROUNDS {
             let segment = rng.pick(&[0, 0, 0, 0, 500, 1460]);
-            for entry in [&container, &client] {
+            for (entry, count) in [&container, &client, &task].into_iter().zip(&mut sent) {
                 let bytes = frame(&mut rng, entry);
                 let verdicts = allowed(&mut reference, entry, &bytes, segment).into_iter();
                 let verdicts: Vec<Verdict> = verdicts
                     .map(|verdict| reference.with_direct_path(verdict, &bytes, segment))
                     .collect();
-                check(datapath, entry, &bytes, segment, &verdicts);
+                let verdict = check(datapath, entry, &bytes, segment, &verdicts);
+                *count += u32::from(is_sent_directly(verdict));
             }
-            let bytes = frame(&mut rng, &peer);
-            let Some((vni, verdicts)) = reference.overlay(&bytes) else {
-                continue;
-            };
-            // The test may have corrupted the MAC addresses.
-            let is_direct = bytes[..12] == [uplink_mac(1), uplink_mac(2)].concat()[..];
-            if is_direct && !Reference::looks_like_vxlan(&bytes) {
-                delivered[0] += check(datapath, &peer, &bytes, segment, &verdicts);
+            for (entry, counts) in [&peer, &mesh_request, &mesh_reply].into_iter().zip(&mut received) {
+                let bytes = frame(&mut rng, entry);
+                let Some((tunnel, verdicts)) = reference.peer(&bytes, segment) else {
+                    continue;
+                };
+                // The test may have corrupted the MAC addresses.
+                let is_direct = bytes[..12] == [uplink_mac(1), uplink_mac(2)].concat()[..];
+                if is_direct && !Reference::looks_like_vxlan(&bytes) {
+                    counts[0] += u32::from(is_delivered(check(datapath, entry, &bytes, segment, &verdicts)));
+                }
+                let inner = [&tunnel.macs.0[..], &tunnel.macs.1[..], &bytes[12..]].concat();
+                let outer = encapsulated(tunnel.vni, node_address(2), &inner);
+                // The fast path leaves some packets to the VXLAN device.
+                let verdicts = [&verdicts[..], &[Verdict::Pass][..]].concat();
+                counts[1] += u32::from(is_delivered(check(datapath, entry, &outer, segment, &verdicts)));
             }
-            let inner = [&GATEWAY_MAC[..], &GATEWAY_MAC[..], &bytes[12..]].concat();
-            let outer = encapsulated(vni, node_address(2), &inner);
-            // The fast path leaves some packets to the VXLAN device.
-            let verdicts = [&verdicts[..], &[Verdict::Pass][..]].concat();
-            delivered[1] += check(datapath, &peer, &outer, segment, &verdicts);
         }
     });
-    assert!(delivered.iter().all(|count| *count > ROUNDS / 4), "{delivered:?}");
+    assert!(sent.iter().all(|count| *count > 0), "{sent:?}");
+    // Few random requests are for a port with a local task.
+    for (counts, min) in received.into_iter().zip([ROUNDS / 4, ROUNDS / 500, ROUNDS / 5]) {
+        assert!(counts.iter().all(|count| *count > min), "{received:?}");
+    }
 }
 
-/// Returns 1 if the frame was redirected.
-fn check(datapath: &mut Datapath, entry: &Entry, bytes: &[u8], segment: u32, allowed: &[Verdict]) -> u32 {
+fn is_sent_directly(verdict: Verdict) -> bool {
+    matches!(verdict, Verdict::Redirect { how: Redirect::Plain, remote, .. } if remote != 0)
+}
+
+/// Whether the packet went to a container or to a client.
+fn is_delivered(verdict: Verdict) -> bool {
+    matches!(verdict, Verdict::Redirect { remote: 0, .. })
+}
+
+fn check(datapath: &mut Datapath, entry: &Entry, bytes: &[u8], segment: u32, allowed: &[Verdict]) -> Verdict {
     let outcome = run(datapath, entry, bytes, segment);
     assert!(
         fits(&outcome) && allowed.contains(&outcome.verdict),
         "{:?}, segments of {segment}: {outcome:?}, not {allowed:?}\n{bytes:02x?}",
         entry.program
     );
-    u32::from(matches!(outcome.verdict, Verdict::Redirect { .. }))
+    outcome.verdict
 }

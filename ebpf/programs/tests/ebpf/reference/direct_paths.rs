@@ -1,8 +1,9 @@
 //! The reference's verdicts while the first node has an open direct path to the second, and on the packets
-//! that the second node's containers send.
+//! that the second node sends.
 
 use skep_ebpf_loader::*;
 
+use super::peer_mesh::Tunnel;
 use super::{Allowed, MESH_VNI, Packet, Reference, TUNNEL_PORT, drop, redirect, v4};
 use crate::lab::node_address;
 use crate::packets::{TCP, UDP};
@@ -19,13 +20,17 @@ impl Reference {
         else {
             return verdict;
         };
+        // A client's packet must be for this node's address. A task's reply must be for any other.
+        let mut endpoints = self.tables.endpoints.iter();
+        let is_reply = endpoints.any(|entry| frame[26..30] == v4(entry.address).octets());
+        let is_for_this_node = frame[30..34] == node_address(1).octets();
         let is_direct = frame.len() >= 42
             && (segment > 0 || frame.len() <= 14 + 1450)
             && frame[22] != DIRECT_TEST_TTL
             && [TCP, UDP].contains(&frame[23])
             && (frame[20] & 0x3f, frame[21]) == (0, 0)
             && !Self::looks_like_vxlan(frame)
-            && (vni != MESH_VNI || frame[30..34] == node_address(1).octets());
+            && (vni != MESH_VNI || is_for_this_node != is_reply);
         if !is_direct {
             return verdict;
         }
@@ -44,16 +49,20 @@ impl Reference {
             && frame[36..38] == TUNNEL_PORT.to_be_bytes()
     }
 
-    /// Returns the network of a frame from the second node, and the verdicts that the frame may get in either
-    /// form. Returns `None` if the frame is not for an overlay network.
-    pub fn overlay(&mut self, frame: &[u8]) -> Option<(u32, Allowed)> {
-        let packet = Packet::read(frame).filter(|_| frame[12..14] == [8, 0])?;
+    /// Returns the headers of a frame from the second node, and the verdicts that the frame may get in either
+    /// form. Returns `None` if the frame belongs neither to the mesh nor to an overlay network.
+    pub fn peer(&mut self, frame: &[u8], segment: u32) -> Option<(Tunnel, Allowed)> {
+        let mut packet = Packet::read(frame).filter(|_| frame[12..14] == [8, 0])?;
+        if let Some(found) = self.peer_mesh(&mut packet, segment) {
+            return Some(found);
+        }
         let mut networks = self.tables.networks.iter();
         let destination = std::net::IpAddr::V4(packet.destination);
         let vni = networks
             .find(|network| network.subnet.contains(&destination))?
             .vni;
-        Some((vni, self.arriving(vni, &packet)))
+        let macs = (GATEWAY_MAC, GATEWAY_MAC);
+        Some((Tunnel { vni, macs }, self.arriving(vni, &packet)))
     }
 
     fn arriving(&mut self, vni: u32, packet: &Packet) -> Allowed {
