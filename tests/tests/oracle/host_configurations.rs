@@ -1,10 +1,11 @@
 //! Applies an administrator's firewall rules, routing rules and IPsec policies to a node of Swarm and to one
 //! of Skep. Compares who then reaches whom, and from which address. `host_configurations/table.rs` has the
-//! rows.
+//! rows, and `host_configurations/direct_paths.rs` repeats some of them with direct paths on.
 //!
 //! Each side has two nodes with one task each. The client plays the LAN, the internet, the cloud's metadata
 //! service and the far end of a VPN.
 
+mod direct_paths;
 mod table;
 
 use std::time::Duration;
@@ -87,6 +88,9 @@ fn run_rows(label: &str, is_skep: bool) -> Result<Vec<String>> {
         );
         failures.extend(failure.map(|failure| format!("{name}, {}: {failure}", row.name)));
     }
+    if is_skep {
+        failures.extend(direct_paths::run(&side).context("with direct paths")?);
+    }
     Ok(failures)
 }
 
@@ -152,6 +156,20 @@ impl<'a> Side<'a> {
             self.expect(*probe, probe.baseline())
                 .context("before the change")?;
         }
+        self.with_row(row, || {
+            for (probe, outcome) in probes {
+                let difference = row
+                    .differences
+                    .iter()
+                    .find(|(other, _)| self.is_skep && other == probe);
+                self.expect(*probe, difference.map_or(*outcome, |(_, outcome)| *outcome))?;
+            }
+            self.run_without_agent(row)
+        })
+    }
+
+    /// Applies the row, runs `check`, and undoes the row. Returns a message if `check` fails.
+    fn with_row(&self, row: &Row, check: impl FnOnce() -> Result<()>) -> Result<Option<String>> {
         let routing = self.sh(ROUTING)?;
         let has_options = self.is_skep && !row.agent_options.is_empty();
         if has_options {
@@ -160,15 +178,7 @@ impl<'a> Side<'a> {
         // Engines before 28 end the chain with RETURN, so appended rules would have no effect.
         self.sh("iptables -F DOCKER-USER")?;
         self.sh(row.apply)?;
-        let checked = probes.clone().try_for_each(|(probe, outcome)| {
-            let difference = row
-                .differences
-                .iter()
-                .find(|(other, _)| self.is_skep && other == probe);
-            self.expect(*probe, difference.map_or(*outcome, |(_, outcome)| *outcome))
-        });
-        let checked = checked.and_then(|()| self.run_without_agent(row));
-        let failure = match checked {
+        let failure = match check() {
             Ok(()) => None,
             Err(error) => Some(format!(
                 "{error:#}\n{}",

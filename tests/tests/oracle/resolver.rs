@@ -1,6 +1,7 @@
 //! Sends generated DNS queries to a validating unbound: directly, through Docker's resolver and through
 //! Skep's. A task in Skep must get the same bytes as a direct client.
 
+mod direct_path;
 mod queries;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +16,15 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{setsockopt, sockopt};
 use skep_tests::client::Background;
 use skep_tests::network::OUTSIDE_ADDRESS;
-use skep_tests::{Cluster, until};
+use skep_tests::{Cluster, Node, until};
 
+pub use self::direct_path::compare_on_direct_path;
 use self::queries::{AD, Query, address_query, generate};
 use super::random::Random;
 use super::side::Side;
 use super::{Fixture, SETTLE_TIMEOUT};
 
+const UNBOUND: &str = include_str!("resolver/unbound.sh");
 const SEED: u64 = 1;
 const QUERIES: u16 = 1000;
 /// The number of simultaneous queries that Docker allows a container.
@@ -60,16 +63,10 @@ fn start_task(side: &Side) -> Result<Resolvers> {
     let create = "service create --detach --no-resolve-image --stop-grace-period 0s --endpoint-mode dnsrr \
                   --name asker --network lookups skep-test";
     node.docker_ok(&Vec::from_iter(create.split(' ')))?;
-    let pid = node.space()?.init().pid;
     let (task, _) = until("the task's own name", SETTLE_TIMEOUT, || {
         let id = node.docker_ok(&["ps", "--quiet", "--filter", "name=asker"])?;
         node.docker_ok(&["exec", &id, "skep-testbox", "resolve", "tasks.asker"])?;
-        let path = node.docker_ok(&["inspect", "--format", "{{.NetworkSettings.SandboxKey}}", &id])?;
-        // `/var/run` is an absolute link, which would lead out of the node.
-        Ok(Some(Resolver {
-            namespace: format!("/proc/{pid}/root{}", path.replace("/var/run/", "/run/")),
-            address: EMBEDDED_RESOLVER,
-        }))
+        Resolver::in_container(node, &id, EMBEDDED_RESOLVER).map(Some)
     })?;
     let direct = Resolver {
         namespace: side.cluster.client.space().netns(),
@@ -81,11 +78,10 @@ fn start_task(side: &Side) -> Result<Resolvers> {
 fn start_unbound(cluster: &Cluster, resolvers: &Resolvers) -> Result<Background> {
     let directory = cluster.logs().join("unbound");
     std::fs::create_dir_all(&directory)?;
-    let script = include_str!("resolver/unbound.sh");
     let (directory, address) = (directory.to_string_lossy(), OUTSIDE_ADDRESS.to_string());
     let server = cluster
         .client
-        .start_program(&["sh", "-c", script, "sh", &directory, &address])?;
+        .start_program(&["sh", "-c", UNBOUND, "sh", &directory, &address])?;
     until("a response of unbound", SETTLE_TIMEOUT, || {
         resolvers
             .direct
@@ -203,7 +199,27 @@ impl Resolvers {
     }
 }
 
+/// The path of a container's network namespace on its node.
+fn sandbox_key(node: &Node, container: &str) -> Result<String> {
+    node.docker_ok(&[
+        "inspect",
+        "--format",
+        "{{.NetworkSettings.SandboxKey}}",
+        container,
+    ])
+}
+
 impl Resolver {
+    fn in_container(node: &Node, container: &str, address: Ipv4Addr) -> Result<Self> {
+        let pid = node.space()?.init().pid;
+        // `/var/run` is an absolute link, which would lead out of the node.
+        let path = sandbox_key(node, container)?.replace("/var/run/", "/run/");
+        Ok(Self {
+            namespace: format!("/proc/{pid}/root{path}"),
+            address,
+        })
+    }
+
     fn exchange(&self, query: &Query) -> Result<Vec<u8>> {
         let server = SocketAddr::from((self.address, 53));
         self.inside(|| {

@@ -60,6 +60,8 @@ pub struct Row {
     pub undo: &'static str,
     /// Options with which the node's agent is restarted.
     pub agent_options: &'static [&'static str],
+    /// Whether the row turns Skep's fast path off, and so prevents direct paths.
+    pub stops_fast_path: bool,
     /// The outcomes on both sides. The test waits for one after the other.
     pub expected: &'static [(Probe, Outcome)],
     /// The outcomes in which Skep differs. `docs/reference/differences-from-swarm.md` must list each.
@@ -74,6 +76,7 @@ const ROW: Row = Row {
     apply: "",
     undo: "iptables -F DOCKER-USER",
     agent_options: &[],
+    stops_fast_path: false,
     expected: &[],
     differences: &[],
     without_agent: None,
@@ -312,6 +315,7 @@ pub const ROWS: &[Row] = &[
         name: "IPsec blocks outgoing VXLAN",
         apply: "ip xfrm policy add src 192.168.50.1 dst 192.168.50.2 proto udp dport 4789 dir out action block",
         undo: "ip xfrm policy flush",
+        stops_fast_path: true,
         expected: &[(TaskToOtherNodesTask, Dropped)],
         ..ROW
     },
@@ -320,6 +324,7 @@ pub const ROWS: &[Row] = &[
         apply: "ip xfrm policy add src 192.168.50.0/24 dst 192.168.50.0/24 proto udp dport 4789 dir in \
                 tmpl proto esp mode transport",
         undo: "ip xfrm policy flush",
+        stops_fast_path: true,
         expected: &[(TaskToOtherNodesTask, Dropped)],
         ..ROW
     },
@@ -328,6 +333,7 @@ pub const ROWS: &[Row] = &[
         apply: "ip xfrm policy add src 192.168.50.0/24 dst 192.168.50.2 dir out action allow
                 ip route add 192.168.50.2 dev eth0 src 192.168.50.101",
         undo: "ip route del 192.168.50.2; ip xfrm policy flush",
+        stops_fast_path: true,
         // The task is on the other node. Docker's overlay stops when the source of its packets changes.
         expected: &[(InternetToMeshPort, SeenAs("203.0.113.1"))],
         ..ROW
@@ -337,6 +343,7 @@ pub const ROWS: &[Row] = &[
         apply: "iptables -I INPUT -p udp --dport 4789 -j DROP",
         undo: "iptables -D INPUT -p udp --dport 4789 -j DROP",
         agent_options: &["--fast-path", "false"],
+        stops_fast_path: true,
         expected: &[
             (TaskToInternet, SeenAs("192.168.50.1")),
             (TaskToOtherNodesTask, Dropped),
