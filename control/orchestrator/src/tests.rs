@@ -6,6 +6,7 @@ mod bytes;
 mod catalog;
 mod compose_labels;
 mod conditions;
+mod crash_loop;
 mod cron;
 mod default_egress;
 mod deny_list;

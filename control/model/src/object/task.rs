@@ -95,6 +95,10 @@ pub struct Task {
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
+    /// When the task's direct predecessors in its slot crashed, oldest first. The task history may be too
+    /// short to show a crash loop.
+    #[prost(int64, repeated, tag = "27")]
+    pub earlier_crashes: Vec<Timestamp>,
     /// For a task of a service imported from Docker Swarm, the end of the service's start-up period. The
     /// value is copied from the service when the task is assigned to a node. `None` for all other tasks.
     #[prost(int64, optional, tag = "35")]

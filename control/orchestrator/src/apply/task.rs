@@ -14,7 +14,7 @@ use crate::ipam::AddressAllocator;
 use crate::state::*;
 use crate::volume_data::local_volumes::{self, node_with_data};
 use crate::volume_data::records::placement::DataPlacement;
-use crate::{imported_services, placement_labels};
+use crate::{crash_loop, imported_services, placement_labels};
 
 /// The status messages that managers set on tasks. The texts are the same as in Swarm.
 const MESSAGE_CREATED: &str = "created";
@@ -38,6 +38,8 @@ struct Slots {
     /// The number of tasks that should run, keyed by (slot, node id). The node id is set only for tasks
     /// without a slot.
     live: BTreeMap<(u64, NodeId), usize>,
+    /// The newest task of each slot, with the same key.
+    newest: BTreeMap<(u64, NodeId), Arc<Task>>,
     /// The id of the node that holds a slot's local volumes.
     data_nodes: BTreeMap<u64, NodeId>,
     /// The service's name and labels. They are allocated for the first new task, and later tasks share them.
@@ -137,15 +139,17 @@ impl PlanContext {
         let state = &self.before;
         self.services.entry(service_id.clone()).or_insert_with(|| {
             let mut live = BTreeMap::new();
-            for task in state
-                .tasks
-                .by(By::Service, service_id)
-                .filter(|t| occupies_slot(t))
-            {
-                *live.entry(slot_key(task)).or_default() += 1;
+            let mut newest = BTreeMap::new();
+            for task in state.tasks.by(By::Service, service_id) {
+                *live.entry(slot_key(task)).or_default() += usize::from(occupies_slot(task));
+                let current = newest.entry(slot_key(task)).or_insert_with(|| Arc::clone(task));
+                if (task.meta.created_at, &task.id) > (current.meta.created_at, &current.id) {
+                    *current = Arc::clone(task);
+                }
             }
             Slots {
                 live,
+                newest,
                 data_nodes: data_nodes_by_slot(state, service_id),
                 annotations: None,
             }
@@ -236,10 +240,11 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
         },
         ..Default::default()
     };
-    let first = context
-        .slots(&step.service_id)
-        .annotations
-        .get_or_insert_with(|| task.service.clone());
+    let slots = context.slots(&step.service_id);
+    if let Some(previous) = slots.newest.get(&slot_key(&task)) {
+        task.earlier_crashes = crash_loop::earlier_crashes(&task, previous);
+    }
+    let first = slots.annotations.get_or_insert_with(|| task.service.clone());
     task.service.share_with(first);
     imported_services::expire_pin(state, &service, slot_key_of(&task), at.now);
     bind::on_created(state, at, &mut task);

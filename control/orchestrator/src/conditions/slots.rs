@@ -67,8 +67,8 @@ impl<'a> Slot<'a> {
             return Some(live);
         }
         let Some(previous) = self.newest(|task| task.id != live.id) else {
-            // With a task history limit of 1, only the restart delay shows that a task has failed.
-            return live.start_not_before.map(|_| live);
+            // With a task history limit of 1, the failed task is already deleted.
+            return (!live.earlier_crashes.is_empty()).then_some(live);
         };
         // A failure of an earlier version says nothing about this task.
         (previous.failed_at.is_some() && previous.spec_version == live.spec_version).then_some(previous)
@@ -91,17 +91,15 @@ impl<'a> Slot<'a> {
     }
 
     /// The last failed task, if the slot has a running task only because that has just been restarted again.
+    /// Returns the running task if the history has no failed one.
     pub fn last_crash(&self, now: Timestamp) -> Option<&'a Task> {
         let running = self.running()?;
-        let is_within = |at: Option<Timestamp>, period| at.is_some_and(|at| now.saturating_sub(at) < period);
-        let has_crashed = |task: &Task| {
-            task.spec_version == running.spec_version
-                && crash_loop::has_crashed(task)
-                && is_within(task.failed_at, crash_loop::WINDOW)
-        };
-        let crashes = self.0.iter().filter(|task| has_crashed(task)).count();
-        let is_looping = crashes >= crash_loop::MIN_CRASHES && is_within(running.ran_at, STABLE_PERIOD);
-        self.newest(has_crashed).filter(|_| is_looping)
+        let is_within = |at: Timestamp, period: Nanos| now.saturating_sub(at) < period;
+        let crashes = running.earlier_crashes.iter();
+        let recent = crashes.filter(|at| is_within(**at, crash_loop::WINDOW)).count();
+        let is_new = running.ran_at.is_some_and(|at| is_within(at, STABLE_PERIOD));
+        (recent >= crash_loop::MIN_CRASHES && is_new)
+            .then(|| self.newest(crash_loop::has_crashed).unwrap_or(running))
     }
 }
 

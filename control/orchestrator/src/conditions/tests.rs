@@ -390,7 +390,7 @@ fn automatic_level_raise_is_announced_two_days_ahead() {
 fn a_restart_is_reported_without_task_history() {
     let waiting = Task {
         desired_state: TaskState::Ready.into(),
-        start_not_before: Some(SECOND),
+        earlier_crashes: vec![SECOND],
         ..task("t", TaskState::Ready, "")
     };
     assert_eq!(
