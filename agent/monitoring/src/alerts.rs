@@ -21,7 +21,7 @@ use skep_orchestrator::conditions::{Evidence, HealthIssue, evaluate, issues};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::time::sleep;
 
-use self::core::message::{message, test_message};
+use self::core::message::{first_message, message, test_message};
 use self::core::status::alert_status;
 use self::core::tracker::AlertTracker;
 use self::core::webhook::{SENT_LABEL, StoredAlerts, host, stored_alerts};
@@ -103,10 +103,14 @@ impl Alerter<'_> {
         }
         self.tracker
             .observe(alertable_issues(state, &evidence), now, delay);
-        if let Some(due) = self.tracker.due(now, delay) {
+        let due = self.tracker.due(now, delay);
+        if due.is_some() || self.tracker.needs_first_message(now) {
             let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
-            match io::post(&stored.webhook, &message(&due, swarm)).await {
-                Ok(_) => self.tracker.record_sent(due, now),
+            let body = due
+                .as_ref()
+                .map_or_else(|| first_message(swarm), |due| message(due, swarm));
+            match io::post(&stored.webhook, &body).await {
+                Ok(_) => self.tracker.record_sent(due.unwrap_or_default(), now),
                 Err(error) => {
                     let error = chain(&error);
                     tracing::warn!(error, "cannot deliver an alert");

@@ -6,6 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use skep_tests::health::{Repair, check_fault};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, Webhook, swarm, until};
 
@@ -49,6 +50,7 @@ fn alert_is_sent_once_on_firing_and_on_resolution(cluster: &Cluster) -> Result<(
     let second = cluster.node(2);
     let off = first.skep_output(&["alert", "test"])?.refused()?;
     ensure!(off.contains("alerts are off"), "{off}");
+    webhook.set_status(500);
     first.skep(&[
         "alert",
         "on",
@@ -58,6 +60,12 @@ fn alert_is_sent_once_on_firing_and_on_resolution(cluster: &Cluster) -> Result<(
         "--after",
         "3s",
     ])?;
+    // A channel that never worked is reported, although no alert is due.
+    let accept = || -> Result<()> {
+        webhook.set_status(200);
+        Ok(())
+    };
+    check_fault(first, "alerts cannot be sent", Repair::By(&accept))?;
     for node in &cluster.nodes {
         let response = node.skep(&["alert", "test"])?;
         ensure!(
@@ -68,7 +76,7 @@ fn alert_is_sent_once_on_firing_and_on_resolution(cluster: &Cluster) -> Result<(
     let taken = webhook.received();
     let text = taken.last().and_then(|message| message["text"].as_str());
     ensure!(
-        taken.len() == 3 && text.is_some_and(|text| text.contains("node3")),
+        taken.len() == 4 && text.is_some_and(|text| text.contains("node3")),
         "{taken:?}"
     );
 

@@ -105,7 +105,7 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
     labeled_secrets::remove(before)
         .await
         .context("the new address is in use, but the old one is still stored")?;
-    say!("alerts go to {server}. To try it: skep alert test");
+    say!("alerts go to {server}, which gets a first message now. To see the result: skep alert status");
     Ok(())
 }
 

@@ -62,7 +62,7 @@ pub struct Certificate {
 pub struct AlertChannel {
     /// The webhook's host name. The rest of its address is secret.
     pub server: String,
-    /// When the webhook last accepted an alert, in Unix seconds.
+    /// When the webhook last accepted a message from the leader, in Unix seconds.
     pub delivered_at: Option<i64>,
     /// Why the last delivery failed.
     pub error: Option<String>,

@@ -46,7 +46,8 @@ fn level_raise_is_near(state: &ClusterState, evidence: &Evidence) -> Option<Find
     (left <= LEVEL_NOTICE_SECS).then(|| Finding::warning("feature-level", text, advice))
 }
 
-/// Only a delivered alert shows that the channel works. Skep sends no messages just to find that out.
+/// Only a delivered message shows that the channel works. The leader sends one to each new channel, so the
+/// channel is starting only for a few seconds.
 ///
 /// A broken alert channel triggers no alert, because that alert could not be delivered.
 pub fn alert_channel(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {

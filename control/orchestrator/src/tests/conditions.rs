@@ -330,7 +330,7 @@ fn a_node_that_has_not_reported_leaves_its_objects_unknown() {
 }
 
 #[test]
-fn an_alert_channel_that_was_never_used_is_quiet_but_not_working() {
+fn an_alert_channel_is_starting_until_its_first_message() {
     let mut swarm = Swarm::new();
     swarm.evidence.alert_channel = Some(AlertChannel::default());
     assert_eq!(swarm.states("alert-channel"), ["starting"]);

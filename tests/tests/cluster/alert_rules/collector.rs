@@ -106,11 +106,7 @@ impl AlertCollector<'_> {
         println!("    all nodes were read after {took:.1?}");
         let alerts = self.alerts("ALERTS")?;
         ensure!(alerts.is_empty(), "a healthy swarm has {alerts:?}");
-        ensure!(
-            self.webhook.received().is_empty(),
-            "{:?}",
-            self.webhook.received()
-        );
+        ensure!(self.notifications().is_empty(), "{:?}", self.webhook.received());
         Ok(())
     }
 

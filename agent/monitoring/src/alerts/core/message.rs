@@ -70,6 +70,15 @@ pub fn test_message(swarm: &str, node: &str) -> Message {
     }
 }
 
+/// The message that a new webhook gets once.
+pub fn first_message(swarm: &str) -> Message {
+    Message {
+        text: "Alerts of the swarm arrive here from now on.".to_string(),
+        swarm: swarm.to_string(),
+        alerts: Vec::new(),
+    }
+}
+
 fn alert((key, issue): &(String, TrackedIssue), state: State) -> Alert {
     let finding = &issue.finding;
     Alert {

@@ -171,6 +171,11 @@ impl AlertTracker {
         (due != DueAlerts::default()).then_some(due)
     }
 
+    /// Whether a first message is due, to show that the webhook works.
+    pub fn needs_first_message(&self, now: i64) -> bool {
+        self.delivered_at.is_none() && now >= self.next_at
+    }
+
     /// Records a successful delivery.
     pub fn record_sent(&mut self, due: DueAlerts, now: i64) {
         for (key, _) in due.resolved {

@@ -135,6 +135,17 @@ fn alerts_are_resent_after_webhook_failure() {
 }
 
 #[test]
+fn first_message_is_retried_until_it_arrives() {
+    let mut tracker = AlertTracker::default();
+    assert!(tracker.needs_first_message(0));
+    tracker.record_failure("it returned 500", 0);
+    assert!(!tracker.needs_first_message(4) && tracker.needs_first_message(5));
+    tracker.record_sent(DueAlerts::default(), 5);
+    let stored = tracker.persistent_state(5, ALERT_DELAY_S);
+    assert!(!stored.needs_first_message(i64::MAX) && stored.failures == 0);
+}
+
+#[test]
 fn escalated_issue_fires_again() {
     let mut fixture = Fixture::default();
     let worse = |now: i64| {
