@@ -10,6 +10,7 @@ use std::time::Duration;
 use skep_api::ApiError;
 use skep_host::error_format::chain;
 use skep_manager::{Clock, Manager};
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::duration;
@@ -138,7 +139,10 @@ pub fn finding(status: &DashboardStatus) -> Option<Finding> {
         return None;
     };
     let text = format!("this node does not serve the dashboard: {reason}");
-    let remedy = "free the port, or choose another: skep ui on --listen ADDRESS:PORT";
+    let remedy = Advice::new(
+        "choose another port with the option --listen of skep ui on, or stop the program that has it",
+        "ss -ltnp",
+    );
     Some(Finding::warning("dashboard", text, remedy))
 }
 

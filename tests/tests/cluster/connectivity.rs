@@ -88,7 +88,7 @@ fn host_behind_closed_port_is_reported_and_gets_no_tasks(cluster: &Cluster) -> R
     let vxlan =
         "node3 (192.168.50.3) does not receive UDP 4789 from node1 (192.168.50.1) and node2 (192.168.50.2)";
     let probes = "node3 (192.168.50.3) does not receive UDP 7946 from node1 (192.168.50.1)";
-    let remedy = "open UDP 4789 from 192.168.50.1 and 192.168.50.2 on node3. sudo skep doctor there";
+    let remedy = "open UDP 4789 from 192.168.50.1 and 192.168.50.2 on node3, also in a firewall";
     wait_for_message(cluster, closed, &[vxlan, remedy, "it gets no new tasks"])?;
     is_avoided(cluster, &before)?;
     wait_for_message(cluster, closed, &[vxlan, probes])?;

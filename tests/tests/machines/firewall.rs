@@ -48,11 +48,10 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(fixture: &Fixture) -> Re
 /// Checks that the installation says that docker commands do not reach Skep, and names the file to change.
 /// Also checks that the change works.
 fn expect_socket_remedy(machine: &Machine, output: &str) -> Result<()> {
-    let remedy = format!(
-        "write -H fd:// in place of -H unix:///var/run/docker.sock in {OPTIONS}, then run: skep docker-socket on"
-    );
+    let command =
+        format!("sed -i 's|unix:///var/run/docker.sock|fd://|' '{OPTIONS}' && skep docker-socket on");
     ensure!(
-        output.contains("error docker-socket") && output.contains(&remedy),
+        output.contains("error docker-socket") && output.contains(&format!("run: {command}")),
         "{output}"
     );
     let last = output.lines().rfind(|line| line.contains("docker"));
@@ -60,9 +59,7 @@ fn expect_socket_remedy(machine: &Machine, output: &str) -> Result<()> {
         last.is_some_and(|line| line.ends_with("run: skep docker-socket on")),
         "{output}"
     );
-    machine.sh(&format!(
-        "sed -i 's|unix:///var/run/docker.sock|fd://|' {OPTIONS} && skep docker-socket on && rm {OPTIONS}"
-    ))?;
+    machine.sh(&format!("{command} && rm {OPTIONS}"))?;
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::Context;
 use serde_json::{Map, Value, json};
 use skep_host::docker_socket::DEFAULT_SOCKET_PATHS;
+use skep_model::api::advice::Advice;
 
 use super::daemon_json::{parse, read, render, replace_or_remove};
 
@@ -17,6 +18,8 @@ const SYSTEMD_SOCKET: &str = "fd://";
 /// replaced by [`SYSTEMD_SOCKET`].
 const UNDO_PREFIX: &str = "# hosts had ";
 const NO_PREVIOUS_HOST: &str = "nothing";
+/// The command that completes each remedy for a [`ListenConfig::blocker`].
+pub const TAKE_SOCKET: &str = "skep docker-socket on";
 
 /// Where dockerd listens.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,7 +33,7 @@ pub struct Hosts {
 #[derive(Debug, Default)]
 pub struct ListenConfig {
     /// Why the socket cannot be moved, and the remedy.
-    pub blocker: Option<(String, String)>,
+    pub blocker: Option<(String, Advice)>,
     /// dockerd opens its socket itself, but Skep can change that.
     pub opens_own_socket: bool,
     /// TCP addresses on which dockerd also listens.
@@ -80,14 +83,13 @@ impl Hosts {
 
     /// Returns why the socket cannot be moved, and the remedy. `file` is the file that has dockerd's options,
     /// if known.
-    pub fn blocker(&self, file: Option<&str>) -> Option<(String, String)> {
+    pub fn blocker(&self, file: Option<&str>) -> Option<(String, Advice)> {
         let default_host = self.all.iter().find(|host| is_default_socket(host));
         if self.uses_socket_activation()
             || !self.from_command_line && (default_host.is_some() || self.all.is_empty())
         {
             return None;
         }
-        let then = "then run: skep docker-socket on";
         let Some(default_host) = default_host else {
             let text = format!(
                 "dockerd does not listen on {}, where the docker CLI expects it",
@@ -98,17 +100,24 @@ impl Hosts {
             } else {
                 "add \"fd://\" to hosts in /etc/docker/daemon.json"
             };
-            return Some((text, format!("{remedy}, {then}")));
+            return Some((
+                text,
+                Advice::new(format!("{remedy}, then take the socket"), TAKE_SOCKET),
+            ));
         };
         let text = format!(
             "dockerd opens its socket itself (-H {default_host}), so Skep cannot take it: docker commands do not reach Skep, and docker swarm init \
              would create a Docker swarm"
         );
-        let file = file.unwrap_or("its systemd unit (systemctl cat docker)");
-        Some((
-            text,
-            format!("write -H fd:// in place of -H {default_host} in {file}, {then}"),
-        ))
+        let place = file.unwrap_or("its systemd unit (systemctl cat docker)");
+        let explanation =
+            format!("write -H fd:// in place of -H {default_host} in {place}, then take the socket");
+        // Without a path, the pattern would also match dockerd's other sockets.
+        let command = match file.filter(|_| default_host != "unix://") {
+            Some(file) => format!("sed -i 's|{default_host}|{SYSTEMD_SOCKET}|' '{file}' && {TAKE_SOCKET}"),
+            None => TAKE_SOCKET.to_string(),
+        };
+        Some((text, Advice::new(explanation, command)))
     }
 }
 
@@ -214,10 +223,12 @@ mod tests {
             .blocker(Some("/etc/systemd/system/docker.service.d/own.conf"))
             .unwrap();
         assert!(text.contains("docker swarm init would create"), "{text}");
-        assert!(
-            remedy.contains("in place of -H unix:///var/run/docker.sock in /etc/systemd"),
-            "{remedy}"
+        assert_eq!(
+            remedy.command,
+            "sed -i 's|unix:///var/run/docker.sock|fd://|' '/etc/systemd/system/docker.service.d/own.conf' \
+             && skep docker-socket on"
         );
+        assert_eq!(own.blocker(None).unwrap().1.command, TAKE_SOCKET);
         assert!(
             by_options("dockerd -H tcp://0.0.0.0:2375")
                 .blocker(None)
@@ -236,7 +247,14 @@ mod tests {
             );
         }
         let remote = Hosts::read("/usr/bin/dockerd", r#"{"hosts": ["tcp://[::]:2376"]}"#);
-        assert!(remote.blocker(None).unwrap().1.starts_with("add \"fd://\""));
+        assert!(
+            remote
+                .blocker(None)
+                .unwrap()
+                .1
+                .explanation
+                .starts_with("add \"fd://\"")
+        );
     }
 
     #[test]

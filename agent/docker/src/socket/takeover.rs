@@ -16,9 +16,12 @@ use skep_host::docker_socket::{
 };
 use skep_host::io::systemd::{is_active, property, systemctl};
 use skep_host::say;
+use skep_model::api::advice::Advice;
 use tokio::time::sleep;
 
-use super::listen_addresses::{self, Hosts, ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
+use super::listen_addresses::{
+    self, Hosts, ListenConfig, TAKE_SOCKET, TCP_BYPASS_REMEDY, tcp_bypass_warning,
+};
 use super::{daemon_json, live_restore};
 use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
@@ -211,9 +214,9 @@ fn parse_data_root(command_line: &str, settings: &str) -> PathBuf {
 pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     if !has_unit("docker.socket") {
         let text = "Docker does not come from a package that Skep can work with: there is no systemd unit docker.socket";
-        let remedy = "install docker.io or docker-ce in place of it, then run: skep docker-socket on";
+        let remedy = "install docker.io or docker-ce in place of it, then take the socket";
         return Ok(ListenConfig {
-            blocker: Some((text.to_string(), remedy.to_string())),
+            blocker: Some((text.to_string(), Advice::new(remedy, TAKE_SOCKET))),
             ..ListenConfig::default()
         });
     }

@@ -42,7 +42,7 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
 pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     if is_pre_install && let Some((text, remedy)) = &listening.blocker {
-        found.push(Finding::error("docker-socket", text, remedy));
+        found.push(Finding::error("docker-socket", text, remedy.clone()));
     }
     if !listening.tcp.is_empty() {
         let text = tcp_bypass_warning(&listening.tcp);

@@ -117,23 +117,24 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Fin
     let is_waiting_for_disk = channels
         .manager()
         .is_some_and(|manager| manager.is_waiting_for_disk());
+    let state_dir = context.state_dir.display();
+    let show_disk = format!("findmnt --output TARGET,SIZE,AVAIL,OPTIONS --target '{state_dir}'");
     if let Some(storage) = channels.problem(Component::Storage) {
         let text = match is_waiting_for_disk {
             true => format!("{storage}, so the manager of this node has stopped"),
             false => storage,
         };
-        error(
-            "storage",
-            text,
-            "free up space on that disk, or mount it writable. Until then, this node gets no new tasks, and its manager may stop; both resume \
-             automatically".into(),
-        );
+        let explanation = "free up space on that disk, or mount it writable. Until then, this node gets no new \
+                           tasks, and its manager may stop; both resume automatically. See the disk";
+        error("storage", text, Advice::new(explanation, show_disk));
     } else if is_waiting_for_disk {
         error(
             "storage",
             "the manager of this node has stopped, because its disk took no writes".to_string(),
-            "free up space on the disk of the agent's state directory: the manager restarts automatically"
-                .into(),
+            Advice::new(
+                "free up space on it, and the manager restarts automatically. See the disk",
+                show_disk,
+            ),
         );
     }
     let role = channels.role_status.borrow().clone();

@@ -55,7 +55,10 @@ pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition
         NodeState::Unknown if !node.had_session => return Condition::starting(&node.id),
         NodeState::Unknown => {
             let reason = format!("node {name} has not reported to the leader yet");
-            let advice = format!("if this lasts, check that Skep runs on {name}");
+            let advice = Advice::new(
+                format!("if this lasts, check on {name} that Skep runs"),
+                "systemctl status skep",
+            );
             return Condition::unknown(&node.id, reason, advice);
         }
     };

@@ -133,25 +133,39 @@ impl FaultFormatter<'_> {
         };
         let (id, text, remedy) = match kind {
             TrafficKind::Probes | TrafficKind::Overlay => (
-                if kind == TrafficKind::Probes { "peer-probes" } else { "peer-vxlan" },
+                if kind == TrafficKind::Probes {
+                    "peer-probes"
+                } else {
+                    "peer-vxlan"
+                },
                 format!(
                     "{receivers} {} not receive UDP {port} from {senders}",
                     if to.len() == 1 { "does" } else { "do" }
                 ),
-                self.open_port_remedy(&port.to_string(), "udp", from, to) + &self.nat_hint(from, to),
+                self.open_port_advice(&port.to_string(), "udp", from, to, &self.nat_hint(from, to)),
             ),
             TrafficKind::Large => (
                 "peer-mtu",
                 format!(
                     "full-size packets from {senders} do not arrive on {receivers}, small ones do: the network between them has a smaller MTU than the hosts' interfaces"
                 ),
-                "set the MTU of that network on the interface of every host, for example: ip link set dev eth0 mtu 1400"
-                    .to_string(),
+                Advice::new(
+                    "set the MTU of that network on the interface of every host. See the current ones",
+                    "ip link show",
+                ),
             ),
             TrafficKind::Tunnel => (
                 "peer-wireguard",
-                format!("packets of encrypted networks (UDP 7947 and 7948) do not pass between {senders} and {receivers}"),
-                format!("{}, and the same the other way round", self.open_port_remedy("7947:7948", "udp", from, to)),
+                format!(
+                    "packets of encrypted networks (UDP 7947 and 7948) do not pass between {senders} and {receivers}"
+                ),
+                self.open_port_advice(
+                    "7947:7948",
+                    "udp",
+                    from,
+                    to,
+                    ". Open them the other way round too",
+                ),
             ),
         };
         let is_closed_here =
@@ -172,15 +186,21 @@ impl FaultFormatter<'_> {
                     self.name(*node),
                     self.name(self.self_index)
                 ),
-                format!(
+                Advice::from(format!(
                     "if {address} belongs to {} alone (one-to-one NAT), have it join with --advertise-addr {address}. {OTHER_NAT_REMEDY}",
                     self.hostname(*node)
-                ),
+                )),
             ),
             ConnectivityFault::DuplicateNode { node, address } => (
                 "peer-duplicate",
-                format!("two hosts take themselves for {}: one of them is at {address}", self.name(*node)),
-                "on the host that has a copy of the other's disk, run docker swarm leave --force, and join again".to_string(),
+                format!(
+                    "two hosts take themselves for {}: one of them is at {address}",
+                    self.name(*node)
+                ),
+                // This is no command to paste, because other nodes show the finding, and must not leave.
+                Advice::from(
+                    "on the host that has a copy of the other's disk, run docker swarm leave --force, and join again",
+                ),
             ),
             ConnectivityFault::Manager { node, address, error } => {
                 let port = address.rsplit_once(':').map_or("2377", |(_, port)| port);
@@ -191,15 +211,16 @@ impl FaultFormatter<'_> {
                         self.name(self.self_index),
                         self.name(*node)
                     ),
-                    self.open_port_remedy(port, "tcp", &[self.self_index], &[*node]),
+                    self.open_port_advice(port, "tcp", &[self.self_index], &[*node], ""),
                 )
             }
         };
         Some(Finding::error(id, text, remedy))
     }
 
-    /// Returns the remedy for a port that the nodes `to` must open to the nodes `from`.
-    fn open_port_remedy(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
+    /// Returns the advice for a port that the nodes `to` must open to the nodes `from`. `hint` extends the
+    /// explanation.
+    fn open_port_advice(&self, port: &str, protocol: &str, from: &[u32], to: &[u32], hint: &str) -> Advice {
         // Only UDP traffic goes to the local address of a node behind NAT. Managers are always dialed at
         // their advertised address.
         let receivers = to
@@ -211,13 +232,14 @@ impl FaultFormatter<'_> {
         let mut seen = BTreeSet::new();
         addresses.retain(|address| seen.insert(address.clone()));
         let hosts: Vec<&str> = to.iter().map(|node| self.hostname(*node)).collect();
-        format!(
-            "open {} {port} from {} on {}. sudo skep doctor there names the command; if it finds nothing, a firewall between the hosts \
-             closes the port, such as a cloud's security group",
+        let hosts = format_list(&hosts);
+        let explanation = format!(
+            "open {} {port} from {} on {hosts}, also in a firewall between the hosts, such as a cloud's security \
+             group{hint}. On {hosts}, get the command for the host's firewall",
             protocol.to_uppercase(),
             format_list(&addresses),
-            format_list(&hosts),
-        )
+        );
+        Advice::new(explanation, "sudo skep doctor")
     }
 
     /// The source address with which the packets of `node` arrive at `receiver`.

@@ -16,6 +16,7 @@ use ipnet::Ipv4Net;
 use skep_ebpf_loader::{
     ADMITTED_MARK, ADMITTED_WITHOUT_DF, PublishedEntry, Tables, UNFILTERED_MARK, published,
 };
+use skep_model::api::advice::Advice;
 
 use crate::bridges::core::gwbridge::first_alias;
 use crate::core::constants::{ADMITTED_ADDRESS, MESH_ADDRESS};
@@ -75,7 +76,10 @@ pub fn restrict_ports(tables: &mut Tables, rules: DockerUser) -> Vec<Problem> {
         Problem::warning(
             "docker-user",
             format!("port {ports}/{protocol} refuses IPv6 clients, because the routing mesh cannot apply this host's IPv6 rules in DOCKER-USER"),
-            "say who may connect: docker service update --label-add skep.ingress.allow=NETWORKS SERVICE",
+            Advice::new(
+                "say who may connect, in the label skep.ingress.allow of the port's service. Find it",
+                "docker service ls",
+            ),
         )
     });
     warnings.collect()

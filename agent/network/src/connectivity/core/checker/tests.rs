@@ -172,8 +172,8 @@ fn both_ends_report_closed_port_until_it_opens() {
         here[0].text,
         "host3 (10.0.0.3) does not receive UDP 4789 from host1 (10.0.0.1) and host2 (10.0.0.2)"
     );
-    let remedy =
-        "open UDP 4789 from 10.0.0.1 and 10.0.0.2 on host3. sudo skep doctor there names the command";
+    let remedy = "open UDP 4789 from 10.0.0.1 and 10.0.0.2 on host3, also in a firewall";
+    assert_eq!(here[0].advice.command, "sudo skep doctor");
     assert!(
         here[0].advice.explanation.starts_with(remedy),
         "{}",
@@ -326,7 +326,7 @@ fn formats_other_faults() {
     );
     assert!(
         lines[3].contains(
-            "on TCP 2377: connection timed out: open TCP 2377 from 10.0.0.1 on host2. sudo skep doctor"
+            "on TCP 2377: connection timed out: open TCP 2377 from 10.0.0.1 on host2, also in a firewall"
         ),
         "{}",
         lines[3]
