@@ -2,6 +2,7 @@
 //! evidence is missing. Also tests that routine events are not reported.
 
 mod floating_ips;
+mod missing_evidence;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use skep_model::*;
 
 use super::script::run_line;
 use super::volume_backups::{report, tick, with_database};
+use super::volume_records::{saved, scan};
 use super::volume_replication;
 use super::world::World;
 use crate::conditions::{AlertChannel, Certificate, Evidence, HealthIssue, Holder, KINDS, evaluate, issues};
@@ -110,8 +112,6 @@ struct Case {
     declare: Step,
     start: Step,
     fault: Step,
-    /// The object's state during the fault.
-    becomes: &'static str,
 }
 
 fn case(kind: &'static str, declare: Step, start: Step, fault: Step) -> Case {
@@ -120,15 +120,6 @@ fn case(kind: &'static str, declare: Step, start: Step, fault: Step) -> Case {
         declare,
         start,
         fault,
-        becomes: "failing",
-    }
-}
-
-/// The fault is in a node, so only the evidence for the object is missing.
-fn unconfirmed(kind: &'static str, declare: Step, fault: Step) -> Case {
-    Case {
-        becomes: "unknown",
-        ..case(kind, declare, |_| (), fault)
     }
 }
 
@@ -234,7 +225,16 @@ fn node_cases() -> Vec<Case> {
 
 fn volume_cases() -> Vec<Case> {
     vec![
-        unconfirmed("volume", |s| s.world = with_database(), |s| s.run("node down n1")),
+        case(
+            "volume",
+            |s| s.world = saved(),
+            |_| (),
+            |s| {
+                let states = [("data", VolumeState::Missing), ("log", VolumeState::InPlace)];
+                scan(&mut s.world, "n1", &states, Vec::new());
+                s.run("task db.1 failed;plan");
+            },
+        ),
         case(
             "backup",
             |s| s.world = with_database(),
@@ -277,7 +277,7 @@ fn assert_fault_is_reported(case: &Case, mut swarm: Swarm) {
     let before = swarm.texts();
     (case.fault)(&mut swarm);
     let states = swarm.states(case.kind);
-    assert!(states.contains(&case.becomes), "{}: {states:?}", case.kind);
+    assert!(states.contains(&"failing"), "{}: {states:?}", case.kind);
     assert!(swarm.texts().len() > before.len(), "{}: {before:?}", case.kind);
 }
 
@@ -301,21 +301,6 @@ fn an_object_that_never_worked_is_reported() {
 fn an_object_that_stopped_working_is_reported() {
     for case in cases() {
         assert_fault_is_reported(&case, working(&case));
-    }
-}
-
-#[test]
-fn without_a_leader_every_other_object_is_unknown() {
-    for case in cases().into_iter().filter(|case| case.kind != "floating-ip") {
-        let mut swarm = working(&case);
-        swarm.evidence.is_stale = true;
-        let states = swarm.states(case.kind);
-        assert!(
-            states.iter().all(|state| *state == "unknown"),
-            "{}: {states:?}",
-            case.kind
-        );
-        assert_eq!(swarm.texts().len(), 1, "{}", case.kind);
     }
 }
 
