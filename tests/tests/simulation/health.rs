@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use skep_api::Membership;
 use skep_manager::Clock;
-use skep_model::api::condition::State;
+use skep_model::api::condition::{Condition, State};
 use skep_model::{NodeState, TaskState};
 use skep_orchestrator::conditions::{Evidence, evaluate};
 use skep_orchestrator::state::{ClusterState, mode_of, replicas_of, should_run};
@@ -23,38 +24,67 @@ use crate::world::World;
 const MAX_EVIDENCE_AGE: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Whether all nodes and services count as working. The other kinds need a data plane or real disks. Leaving
-/// them out can only make the swarm look healthier.
-fn counts_as_healthy() -> bool {
-    let evidence = Evidence {
-        now: Clock::default().now_s(),
-        ..Evidence::default()
+/// Returns the conditions of each manager that runs, from that manager's own state and evidence.
+fn views(world: &World) -> Vec<Vec<Condition>> {
+    let view = |host: &Host| {
+        let Membership::Manager(_, manager) = host.membership()? else {
+            return None;
+        };
+        let state = manager.state().borrow().clone();
+        let is_stale = manager.leader().borrow().is_none();
+        let raft_ids = state.nodes.values().map(|node| node.raft_id);
+        let evidence = Evidence {
+            now: Clock::default().now_s(),
+            is_stale,
+            reachable_managers: raft_ids
+                .filter(|id| *id != 0 && manager.is_reachable(*id))
+                .collect(),
+            ..Evidence::default()
+        };
+        Some(evaluate(&state, &evidence))
     };
-    let mut conditions = evaluate(&checks::newest_state(), &evidence);
-    conditions.retain(|condition| ["node", "service"].contains(&condition.kind.as_str()));
-    conditions
-        .iter()
-        .all(|condition| condition.state == State::Working)
+    world.hosts.iter().filter_map(view).collect()
+}
+
+/// Whether some manager says that everything works. The notice of a past rollback is ignored, because it
+/// would excuse every later fault.
+fn counts_as_healthy(world: &World) -> bool {
+    let works = |condition: &Condition| match &condition.state {
+        State::Working => true,
+        State::Failing { findings } => findings.iter().all(|finding| finding.id == "update"),
+        State::Starting | State::Unknown { .. } => false,
+    };
+    views(world).iter().any(|view| view.iter().all(works))
 }
 
 /// Call this whenever the model's checks fail. `since` is the time from which the swarm has counted as
 /// healthy nevertheless.
-fn assert_is_noticed(since: &mut Option<Instant>, reason: &str) {
-    *since = counts_as_healthy().then(|| since.unwrap_or_else(Instant::now));
+fn assert_is_noticed(world: &World, since: &mut Option<Instant>, reason: &str) {
+    *since = counts_as_healthy(world).then(|| since.unwrap_or_else(Instant::now));
     assert!(
         since.is_none_or(|since| since.elapsed() < MAX_EVIDENCE_AGE),
         "the swarm counts as healthy, but {reason}"
     );
 }
 
-/// Waits until the swarm no longer counts as healthy. The caller has caused a lasting fault.
-pub async fn wait_until_noticed(fault: &str) {
-    let mut since = None;
+/// Waits until every manager that runs shows the object as failing or unknown. The caller has caused a
+/// lasting fault. A published port goes by the name of its service.
+pub async fn wait_until_noticed(world: &World, kind: &str, object: &str) {
+    let shows_fault = |condition: &Condition| {
+        condition.kind == kind
+            && condition.object.split(':').next() == Some(object)
+            && !condition.is_healthy()
+    };
+    let start = Instant::now();
     loop {
-        assert_is_noticed(&mut since, fault);
-        if since.is_none() {
+        let views = views(world);
+        if !views.is_empty() && views.iter().all(|view| view.iter().any(shows_fault)) {
             return;
         }
+        assert!(
+            start.elapsed() < MAX_EVIDENCE_AGE,
+            "the {kind} {object:?} counts as healthy during a fault"
+        );
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -78,7 +108,7 @@ pub async fn wait(
             Ok(()) => return services.check(&checks::newest_state()),
             Err(reason) => {
                 let reason = format!("{reason:#}");
-                assert_is_noticed(&mut unnoticed_since, &reason);
+                assert_is_noticed(world, &mut unnoticed_since, &reason);
                 report_reason(reason);
             }
         }

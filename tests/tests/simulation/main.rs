@@ -2,8 +2,8 @@
 //! plane. `docs/contributing/testing.md` says what is checked, and how to repeat a seed.
 //!
 //! In reading order: `scenario.rs` (the course of a seed), `world`, `faults`, the clients (`counter`,
-//! `services`, `operator`), `checks` and `health`. Below them are the simulated parts: `host`, `engine`,
-//! `network` and `kernel`. `runner` gives each seed its own process.
+//! `services`, `operator`), `checks`, `health` and `lasting_faults`. Below them are the simulated parts:
+//! `host`, `engine`, `network` and `kernel`. `runner` gives each seed its own process.
 #![expect(clippy::unwrap_used, reason = "the whole program is a test")]
 
 mod checks;
@@ -12,6 +12,7 @@ mod engine;
 mod faults;
 mod health;
 mod host;
+mod lasting_faults;
 mod network;
 mod operator;
 mod runner;

@@ -1,6 +1,6 @@
 //! The course of one seed: makes a swarm, lets clients and operators work under faults, heals all, and waits
 //! until everything runs. In some seeds, the disk of a manager then goes back to the beginning, and more
-//! faults follow. At the end, one host stays off until the swarm has noticed that.
+//! faults follow. At the end, one fault lasts until the swarm has noticed it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::faults::{self, Fault};
 use crate::kernel::{self, HostId};
 use crate::services::Services;
 use crate::world::World;
-use crate::{checks, engine, health, network, operator};
+use crate::{checks, engine, health, lasting_faults, network, operator};
 
 const FAULT_DURATION: Duration = Duration::from_secs(30);
 /// How long the swarm may take to recover, and the operators to finish.
@@ -96,16 +96,7 @@ impl Scenario {
             self.run_faults(FAULT_DURATION / 4, None).await;
             self.recover().await;
         }
-        self.lose_host().await;
-    }
-
-    /// The last host stays off until the swarm's conditions show that.
-    async fn lose_host(&self) {
-        let host = self.world.hosts.last().expect("a swarm has hosts");
-        tracing::info!(host = host.id, "FAULT a host stays off");
-        host.cut_power(&mut self.world.chance.lock());
-        health::wait_until_noticed("a host is off").await;
-        host.start();
+        lasting_faults::inject(world, &self.services).await;
         self.recover().await;
     }
 

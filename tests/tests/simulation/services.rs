@@ -74,6 +74,21 @@ impl Services {
     }
 
     async fn create(&self, world: &World) {
+        self.try_create(world, "app").await;
+    }
+
+    /// Creates a service with a published port, whose tasks all crash. Returns its name.
+    pub async fn create_broken(&self, world: &World) -> String {
+        loop {
+            if let Some(name) = self.try_create(world, BROKEN).await {
+                return name;
+            }
+            sleep(world.millis(100..500)).await;
+        }
+    }
+
+    /// Returns the service's name if its creation was acknowledged.
+    async fn try_create(&self, world: &World, image: &str) -> Option<String> {
         let name = format!("service{}", self.number());
         let mode = match world.one_in(5) {
             true => json!({"Global": {}}),
@@ -83,13 +98,13 @@ impl Services {
             "Name": name,
             "Mode": mode,
             "TaskTemplate": {
-                "ContainerSpec": {"Image": self.new_image("app")},
+                "ContainerSpec": {"Image": self.new_image(image)},
                 "RestartPolicy": {"Condition": "any", "Delay": 2 * SECOND},
                 "Networks": [{"Target": "app"}],
             },
             "UpdateConfig": {"Parallelism": 1, "FailureAction": "rollback", "Monitor": 2 * SECOND},
         });
-        if world.one_in(2) {
+        if image == BROKEN || world.one_in(2) {
             spec["EndpointSpec"] = json!({"Ports": [{"TargetPort": 80}]});
         }
         if world.one_in(2) {
@@ -97,13 +112,15 @@ impl Services {
             let secret = json!({"SecretID": self.secret_id, "SecretName": "password", "File": file});
             spec["TaskTemplate"]["ContainerSpec"]["Secrets"] = json!([secret]);
         }
-        match world.call_any_manager("POST /services/create", &spec).await {
-            Ok(_) => drop(self.created.lock().insert(name)),
-            Err(failure) => assert!(
+        if let Err(failure) = world.call_any_manager("POST /services/create", &spec).await {
+            assert!(
                 !failure.mentions("conflicts"),
                 "the creation of {name} was applied twice"
-            ),
+            );
+            return None;
         }
+        self.created.lock().insert(name.clone());
+        Some(name)
     }
 
     async fn remove(&self, world: &World, name: String) {
