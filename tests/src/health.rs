@@ -25,7 +25,23 @@ pub enum Repair<'a> {
 /// Waits until the node's status is not `healthy` and has a finding that mentions `object`. Then repairs the
 /// fault, and waits until the status is `healthy`.
 pub fn check_fault(node: &Node, object: &str, repair: Repair) -> Result<()> {
-    let command = wait_for_advice(node, object);
+    report_and_repair(node, object, repair)?;
+    wait_until_healthy(node).with_context(|| format!("after {object:?}"))
+}
+
+/// Like [`check_fault`], for a swarm that may have other findings. Waits only until this one has ended.
+pub fn check_fault_among_others(node: &Node, object: &str, repair: Repair) -> Result<()> {
+    report_and_repair(node, object, repair)?;
+    let ended = until(&format!("the end of {object:?}"), TIMEOUT, || {
+        let status = status(node)?;
+        ensure!(finding(&status, object).is_none(), "{}", status["findings"]);
+        Ok(Some(()))
+    });
+    ended.map(drop)
+}
+
+fn report_and_repair(node: &Node, object: &str, repair: Repair) -> Result<()> {
+    let command = wait_for_fault(node, object);
     let advised = command.and_then(|command| match repair {
         Repair::Advice | Repair::AdviceThen(_) => run(node, &command),
         Repair::By(_) => Ok(()),
@@ -34,8 +50,12 @@ pub fn check_fault(node: &Node, object: &str, repair: Repair) -> Result<()> {
     if let Repair::AdviceThen(fix) | Repair::By(fix) = repair {
         fix()?;
     }
-    advised?;
-    until(&format!("a healthy status after {object:?}"), TIMEOUT, || {
+    advised
+}
+
+/// The last step of [`check_fault`].
+pub fn wait_until_healthy(node: &Node) -> Result<()> {
+    until("a healthy status", TIMEOUT, || {
         let status = status(node)?;
         ensure!(status["health"] == "healthy", "{}", status["findings"]);
         Ok(Some(()))
@@ -49,15 +69,18 @@ fn status(node: &Node) -> Result<Value> {
     )?)
 }
 
-/// Returns the command of the finding. Empty if it has none.
-fn wait_for_advice(node: &Node, object: &str) -> Result<String> {
+fn finding<'a>(status: &'a Value, object: &str) -> Option<&'a Value> {
+    let mut findings = status["findings"].as_array()?.iter();
+    findings.find(|finding| finding["text"].as_str().is_some_and(|text| text.contains(object)))
+}
+
+/// The first step of [`check_fault`], for a test that goes on while the fault lasts. Returns the command of
+/// the finding, which may be empty.
+pub fn wait_for_fault(node: &Node, object: &str) -> Result<String> {
     let (command, _) = until(&format!("a finding about {object:?}"), TIMEOUT, || {
         let status = status(node)?;
         ensure!(status["health"] != "healthy", "the status is healthy");
-        let mut findings = status["findings"].as_array().into_iter().flatten();
-        let finding =
-            findings.find(|finding| finding["text"].as_str().is_some_and(|text| text.contains(object)));
-        let finding = finding.with_context(|| status["findings"].to_string())?;
+        let finding = finding(&status, object).with_context(|| status["findings"].to_string())?;
         let command = finding["advice"]["command"].as_str().unwrap_or_default();
         let printed = node.skep(&["status", "--all"])?;
         let is_printed = command.is_empty()

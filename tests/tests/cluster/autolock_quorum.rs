@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use skep_tests::health::{Repair, check_fault};
+use skep_tests::health::{Repair, check_fault, wait_for_fault};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, until};
 
@@ -144,7 +144,7 @@ fn force_new_cluster(one: &Node, two: &Node) -> Result<()> {
         ensure!(error.contains(text), "{error}");
         Ok(Some(()))
     })?;
-    swarm::wait_for_finding(one, "leader", DEFAULT_TIMEOUT)?;
+    wait_for_fault(one, "the swarm has no leader")?;
     let error = one
         .docker(&["service", "create", "--detach", "skep-test"])?
         .refused()?;

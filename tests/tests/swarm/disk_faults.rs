@@ -3,6 +3,7 @@
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
+use skep_tests::health::{Repair, check_fault, wait_for_fault, wait_until_healthy};
 use skep_tests::small_disk::on_a_small_disk;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, swarm, until};
@@ -51,6 +52,12 @@ fn wait_for_state(fixture: &Fixture, node: &Node, state: &str, reason: &str) -> 
     Ok(())
 }
 
+/// Checks that the node reports its full disk, and is healthy when it has space again.
+fn check_full_disk(node: &Node) -> Result<()> {
+    let free = || sh(node, "rm /var/lib/skep/fill").map(drop);
+    check_fault(node, "/var/lib/skep is full", Repair::AdviceThen(&free))
+}
+
 fn worker_with_unwritable_disk_gets_no_tasks(fixture: &Fixture) -> Result<()> {
     let node = fixture.node(3);
     swarm::demote(fixture.node(1), node, DEFAULT_TIMEOUT)?;
@@ -68,8 +75,7 @@ fn worker_with_unwritable_disk_gets_no_tasks(fixture: &Fixture) -> Result<()> {
             "Unknown",
             "the state directory /var/lib/skep is full",
         )?;
-        let status = node.skep(&["status"])?;
-        ensure!(status.contains("/var/lib/skep is full"), "{status}");
+        wait_for_fault(fixture.node(1), "/var/lib/skep is full")?;
         let elsewhere = fixture.create("elsewhere", &["--replicas=4"], "4/4")?;
         ensure!(elsewhere.iter().all(|task| task.node != 3), "{elsewhere:?}");
         ensure!(swarm::containers(&fixture.cluster, "before")? == before);
@@ -93,7 +99,7 @@ fn worker_with_unwritable_disk_gets_no_tasks(fixture: &Fixture) -> Result<()> {
         })?;
         // The node still stops the tasks on request.
         fixture.remove(&["before", "elsewhere"])?;
-        sh(node, "rm /var/lib/skep/fill")?;
+        check_full_disk(node)?;
         wait_for_state(fixture, node, "Ready", "")?;
         swarm::wait_for_replicas(fixture.node(1), "later", "1/1", DEFAULT_TIMEOUT)?;
         sh(node, "mount -o remount,ro /run/disk")?;
@@ -103,7 +109,8 @@ fn worker_with_unwritable_disk_gets_no_tasks(fixture: &Fixture) -> Result<()> {
             "Unknown",
             "the state directory /var/lib/skep is read-only",
         )?;
-        sh(node, "mount -o remount,rw /run/disk")?;
+        let remount = || sh(node, "mount -o remount,rw /run/disk").map(drop);
+        check_fault(node, "/var/lib/skep is read-only", Repair::AdviceThen(&remount))?;
         wait_for_state(fixture, node, "Ready", "")
     })?;
     fixture.docker(&["node", "promote", node.name()])?;
@@ -161,7 +168,7 @@ fn manager_with_full_disk_waits_for_space(fixture: &Fixture) -> Result<()> {
         );
         wait_for_state(fixture, node, "Unknown", "the disk is full")?;
         fixture.create("meanwhile", &["--replicas=2"], "2/2")?;
-        sh(node, "rm /var/lib/skep/fill")?;
+        check_full_disk(node)?;
         until("the manager to be back", DEFAULT_TIMEOUT, || {
             let services = node.docker(&["service", "ls", "--format", "{{.Name}}"])?;
             Ok((services.success() && services.stdout.contains("meanwhile")).then_some(()))
@@ -222,7 +229,12 @@ fn a_manager_with_damaged_caches_loses_nothing(fixture: &Fixture) -> Result<()> 
         node.engine(&local_network)?.ok()? == known,
         "the network was made anew"
     );
-    sh(node, "rm /var/lib/skep/*.damaged /var/lib/skep/network/*.damaged")?;
+    let remove_other = || sh(node, "rm /var/lib/skep/network/*.damaged").map(drop);
+    check_fault(
+        node,
+        &format!("{ASSIGNMENT_CACHE}.damaged"),
+        Repair::AdviceThen(&remove_other),
+    )?;
     fixture.remove(&["before"])?;
     fixture.docker(&["network", "rm", "disks"])?;
     Ok(())
@@ -268,8 +280,9 @@ fn a_node_without_docker_gets_no_tasks(fixture: &Fixture) -> Result<()> {
         swarm::wait_for_replicas(fixture.node(1), "elsewhere", "3/3", DEFAULT_TIMEOUT)?;
         let nodes = fixture.docker(&["service", "ps", "--format", "{{.Node}}", "elsewhere"])?;
         ensure!(!nodes.contains("node3"), "{nodes}");
-        Ok(())
+        wait_for_fault(fixture.node(1), "the Docker Engine of this node does not respond").map(drop)
     })?;
+    wait_until_healthy(fixture.node(1))?;
     wait_for_state(fixture, node, "Ready", "")?;
     fixture.remove(&["elsewhere"])
 }

@@ -5,6 +5,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_tests::acme::{AcmeEndpoints, AcmeServer};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, gate, slow};
 use skep_tests::until;
 
@@ -72,7 +73,9 @@ fn an_order_outlives_its_leader(fixture: &Fixture) -> Result<()> {
     println!("    on both other nodes {took:.1?} after the death of the leader");
     let orders = server.log().matches("POST /order-plz").count();
     ensure!(orders == 1, "{orders} orders: {}", server.log());
-    fixture.node(leader).revive()?;
+    let dead = fixture.node(leader);
+    let text = format!("node {} is down", dead.name());
+    check_fault_among_others(observer, &text, Repair::By(&|| dead.revive()))?;
     until("a certificate on all nodes", DEFAULT_TIMEOUT, || {
         has_certificate(fixture, &[1, 2, 3])
     })?;
@@ -130,13 +133,9 @@ fn a_wildcard_is_ordered_through_dns(fixture: &Fixture) -> Result<()> {
 
     let bind = client.address().to_string();
     let key = server.key_file().display().to_string();
-    node.skep(
-        &[
-            &set[..],
-            &["--rfc2136", &bind, "--key", &key, "--resolver", &bind],
-        ]
-        .concat(),
-    )?;
+    let provider = ["--rfc2136", &bind, "--key", &key, "--resolver", &bind];
+    let use_bind = || node.skep(&[&set[..], &provider].concat()).map(drop);
+    check_fault_among_others(node, "/bin/false: present failed", Repair::AdviceThen(&use_bind))?;
     until("both certificates on all nodes", DEFAULT_TIMEOUT, || {
         let listed = node.skep(&["gateway", "certificate", "ls"])?;
         ensure!(listed.matches(" valid").count() == 2, "{listed}");

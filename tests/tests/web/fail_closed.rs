@@ -2,8 +2,9 @@
 //! protected.
 
 use anyhow::{Result, ensure};
+use skep_tests::health::{Repair, check_fault, check_fault_among_others};
 use skep_tests::suite::{Test, gate, slow};
-use skep_tests::{swarm, until};
+use skep_tests::swarm;
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
@@ -23,19 +24,6 @@ const CREATE: &str = "service create --detach --no-resolve-image";
 
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
-}
-
-fn wait_for_finding(fixture: &Fixture, text: &str) -> Result<()> {
-    let found = until(text, DEFAULT_TIMEOUT, || {
-        // The command fails while the swarm has any error, but it still lists all findings.
-        let status = fixture
-            .node(1)
-            .skep(&["status", "--format", "json"])
-            .unwrap_or_else(|error| format!("{error:#}"));
-        ensure!(status.contains(text), "{status}");
-        Ok(Some(()))
-    });
-    found.map(drop)
 }
 
 fn a_wrong_label_fails_closed(fixture: &Fixture) -> Result<()> {
@@ -84,8 +72,12 @@ fn a_wrong_label_fails_closed(fixture: &Fixture) -> Result<()> {
     fixture.docker(&words(&create(
         "--name outside --container-label traefik.enable=false --label skep.volume.backup-pause=1min",
     )))?;
-    wait_for_finding(fixture, "ignores the container label traefik.enable")?;
-    fixture.remove(&["outside"])
+    let remove = || fixture.remove(&["outside"]);
+    check_fault_among_others(
+        fixture.node(1),
+        "ignores the container label traefik.enable",
+        Repair::By(&remove),
+    )
 }
 
 fn an_invalid_rule_fails_closed(fixture: &Fixture) -> Result<()> {
@@ -103,8 +95,12 @@ fn an_invalid_rule_fails_closed(fixture: &Fixture) -> Result<()> {
     let invalid = "skep.http.routers.admin.rule=Host(`g`) && PathRegexp(`^/admin/(`)";
     fixture.docker(&["service", "update", "--detach", "--label-add", invalid, "site"])?;
     fixture.wait_for("http://g/admin/x", 503)?;
-    wait_for_finding(fixture, "service site: router admin is closed")?;
-    fixture.remove(&["site"])
+    let remove = || fixture.remove(&["site"]);
+    check_fault_among_others(
+        fixture.node(1),
+        "service site: router admin is closed",
+        Repair::By(&remove),
+    )
 }
 
 fn a_removed_auth_service_fails_closed(fixture: &Fixture) -> Result<()> {
@@ -128,8 +124,12 @@ fn a_removed_auth_service_fails_closed(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["own_auth"])?;
     fixture.wait_for("http://guest-web/", 200)?;
     fixture.wait_for("http://own-web/", 503)?;
-    wait_for_finding(fixture, "service own_web: router own is closed")?;
-    fixture.remove(&["own_web", "guest_web", "shared_auth"])
+    let remove = || fixture.remove(&["own_web", "guest_web", "shared_auth"]);
+    check_fault(
+        fixture.node(1),
+        "service own_web: router own is closed",
+        Repair::AdviceThen(&remove),
+    )
 }
 
 fn hostname_is_scoped_to_its_stack(fixture: &Fixture) -> Result<()> {

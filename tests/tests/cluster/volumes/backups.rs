@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use skep_tests::health::{Repair, check_fault_among_others, wait_for_fault};
 use skep_tests::{Node, command, swarm, wait};
 
 use super::fixture::{DATABASES, Fixture};
@@ -71,10 +72,12 @@ pub fn in_directory(fixture: &Fixture) -> Result<()> {
     let before = fixture.confirmed()?;
     let password = save_password(fixture, &skep(other, &format!("volume backup on {repository}"))?)?;
     let result = (|| {
-        wait_for_text("skep volume backup password confirm", || status(primary))?;
-        skep(
+        let confirm = format!("volume backup password confirm --password-file {password}");
+        let confirm = || skep(primary, &confirm).map(drop);
+        check_fault_among_others(
             primary,
-            &format!("volume backup password confirm --password-file {password}"),
+            "not confirmed that the backup password",
+            Repair::By(&confirm),
         )?;
         wait_for_text("frozen for", || skep(other, "volume job ls"))?;
         let listed = skep(other, "volume ls")?;
@@ -98,9 +101,7 @@ pub fn in_directory(fixture: &Fixture) -> Result<()> {
         // While the repository is away, the service goes on, but does not start on empty volumes.
         fs::rename(&repository, &away)?;
         refusal(other, "volume backup create postgres", "finds no repository")?;
-        wait_for_text("the last backup of counter, postgres, redis, sqlite", || {
-            status(other)
-        })?;
+        wait_for_fault(other, "the last backup of counter, postgres, redis, sqlite")?;
         other.docker_ok(&["service", "scale", "--detach", "db=0"])?;
         wait::every(
             POLL_INTERVAL,
@@ -119,11 +120,9 @@ pub fn in_directory(fixture: &Fixture) -> Result<()> {
         })?;
         fs::rename(&away, &repository)?;
         fixture.check_rolled_back_to(&before, primary)?;
-        wait_for_text("volume postgres was restored", || status(other))?;
-        skep(
-            other,
-            &format!("volume choose postgres node:{} --yes", primary.name()),
-        )?;
+        let choose = format!("volume choose postgres node:{} --yes", primary.name());
+        let choose = || skep(other, &choose).map(drop);
+        check_fault_among_others(other, "volume postgres was restored", Repair::By(&choose))?;
         fixture.check_leftovers(primary)?;
         anonymous_volume_is_reported(other)?;
         replace_lost(fixture, other, &repository)

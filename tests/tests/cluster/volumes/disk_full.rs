@@ -8,6 +8,7 @@
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde_json::Value;
+use skep_tests::health::wait_for_fault;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, wait};
 
@@ -67,6 +68,7 @@ fn full_disks() -> Result<()> {
     wait_for_text("is full", || {
         standby.docker_ok(&["node", "inspect", source.name()])
     })?;
+    wait_for_fault(standby, "node node2 reports")?;
     sh(source, &change)?;
     wait_for_change(standby, second).context("the source's disk is full")?;
     let now = standby.exec(&["date", "-u", "+%FT%TZ"])?.ok()?;

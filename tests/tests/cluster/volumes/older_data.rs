@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, wait};
 
@@ -205,7 +206,8 @@ impl Fixture {
         refusal(manager, "volume backup create db", &problem)?;
         ensure!(swarm::containers(&self.cluster, "db")?.is_empty());
         wait_for_text("newest", || self.standbys())?;
-        skep(manager, "volume choose db copy --yes")?;
+        let choose = || skep(manager, "volume choose db copy --yes").map(drop);
+        check_fault_among_others(manager, &problem, Repair::By(&choose))?;
         self.wait_for_data("newest")
     }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::health::wait_for_fault;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, swarm, wait};
 
@@ -65,6 +66,7 @@ fn move_and_restore(cluster: &Cluster) -> Result<()> {
     wait_for_text("skep volume choose db backup", || {
         docker(cluster, "service ps --no-trunc db")
     })?;
+    wait_for_fault(manager, "node node2 is down")?;
     skep(manager, "volume choose db backup --yes")?;
     wait_for_data(cluster, 1)
 }

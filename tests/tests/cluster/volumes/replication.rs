@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use skep_tests::health::{Repair, check_fault_among_others, wait_for_fault};
 use skep_tests::{Node, swarm, wait};
 
 use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, status, wait_for_text};
@@ -68,12 +69,15 @@ pub fn replication(fixture: &Fixture) -> Result<()> {
         "volume replication on --every 3s --nodes node.labels.zone==safe",
     )?;
     ensure!(output.contains("No node meets"), "{output}");
-    wait_for_text("allows no other ready node", || super::backups::status(any))?;
-    let output = skep(any, "volume replication restrict all")?;
-    ensure!(
-        output.contains("may be replicated to node1, node2, node3."),
-        "{output}"
-    );
+    let allow_all = || -> Result<()> {
+        let output = skep(any, "volume replication restrict all")?;
+        ensure!(
+            output.contains("may be replicated to node1, node2, node3."),
+            "{output}"
+        );
+        Ok(())
+    };
+    check_fault_among_others(any, "allows no other ready node", Repair::AdviceThen(&allow_all))?;
     let result = (|| {
         go_back(fixture)?;
         cut_off(fixture)?;
@@ -221,9 +225,7 @@ fn check_old_primary_rejoined(fixture: &Fixture, old: &Node, new: &Node) -> Resu
         done.phase == "moved" && done.retained.len() == DATABASES.len(),
         "{done:?}"
     );
-    wait_for_text(&format!("{} has kept postgres.newer-", old.name()), || {
-        status(new)
-    })?;
+    wait_for_fault(new, &format!("{} has kept postgres.newer-", old.name()))?;
     fixture.check_service(new)?;
     for retained in done.retained {
         skep(
