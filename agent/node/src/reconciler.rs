@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use skep_common::FileError;
 use skep_common::backoff::Backoff;
-use skep_docker::core::container::{Container, Phase};
+use skep_docker::core::container::Phase;
 use skep_docker::core::engine_version::{self, Unsupported};
 use skep_docker::engine::shared_pulls::Pulls;
-use skep_docker::engine::{ContainerEvent, Engine, EngineError};
+use skep_docker::engine::{Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::error_format::chain;
@@ -33,7 +33,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::core::container_list::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 use crate::core::self_report::Component;
 use crate::core::stale_files::stale_tasks;
@@ -45,6 +44,7 @@ mod etc_files;
 mod events;
 mod inspections;
 mod nat_removal;
+mod observe;
 #[cfg(test)]
 mod tests;
 mod worker;
@@ -52,7 +52,7 @@ mod worker;
 use call_limiter::CallLimiter;
 pub use channels::Channels;
 use events::Event;
-use inspections::{Inspection, Inspections};
+use inspections::Inspections;
 use nat_removal::NatRemoval;
 use worker::{Outcome, Worker};
 
@@ -236,26 +236,6 @@ impl Reconciler {
         Ok(events)
     }
 
-    async fn list_containers(&mut self) -> Result<(), EngineError> {
-        let rows = self.worker.engine.list_task_containers().await?;
-        self.handle_list(rows);
-        Ok(())
-    }
-
-    fn handle_list(&mut self, rows: Vec<Container>) {
-        let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
-        self.observed.containers.retain(|id, _| listed.contains(id));
-        for row in rows {
-            if needs_inspection(self.observed.containers.get(&row.id), &row) {
-                self.inspections.inspect_listed(row);
-            }
-        }
-        if self.file_scan.is_empty() {
-            let files = self.worker.files.clone();
-            self.file_scan.spawn_blocking(move || files.task_ids());
-        }
-    }
-
     /// Runs the main loop while the Engine responds. Returns the error that ended it.
     async fn run_connected(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
@@ -407,77 +387,6 @@ impl Reconciler {
     fn publish(&self) {
         let statuses = Arc::new(self.observed.statuses.clone());
         self.worker.channels.statuses.send_replace(statuses);
-    }
-
-    /// Handles one event and all events queued behind it.
-    fn handle_events(
-        &mut self,
-        first: Option<Event>,
-        events: &mut mpsc::Receiver<Event>,
-    ) -> Result<(), EngineError> {
-        self.handle_event(first.ok_or_else(events::stream_ended)??);
-        while let Ok(event) = events.try_recv() {
-            self.handle_event(event?);
-        }
-        Ok(())
-    }
-
-    /// Handles one container event. Most events trigger an inspection of the container.
-    ///
-    /// An exit is recorded without an inspection, because the Engine responds to inspections only after it
-    /// has torn down the exited container's network. The exception is an exit that arrives while an
-    /// inspection is in flight. That inspection's outdated result could overwrite the exit, so the container
-    /// is inspected again.
-    fn handle_event(&mut self, event: ContainerEvent) {
-        if event.action == "kill" {
-            self.observed.interrupted.insert(event.task_id);
-            return;
-        }
-        let id = event.container_id;
-        let exit_code = event.exit_code.filter(|_| event.action == "die");
-        if let Some(code) = exit_code
-            && !self.inspections.is_in_flight(&id)
-            && self.observed.record_exit(&id, code, &self.desired.borrow())
-        {
-            return;
-        }
-        self.inspections.inspect_changed(id, event.task_id);
-    }
-
-    /// Applies the results of inspections. After a failed inspection, lists all containers before the
-    /// affected task proceeds. Otherwise a job that has already run and exited could still count as created,
-    /// and be started again.
-    async fn handle_inspections(&mut self, results: Vec<Inspection>) -> Result<(), EngineError> {
-        let needs_list = results
-            .iter()
-            .any(|result| result.result.is_err() && result.row.is_none());
-        results
-            .into_iter()
-            .for_each(|inspected| self.handle_inspection(inspected));
-        if needs_list {
-            self.list_containers().await?;
-        }
-        Ok(())
-    }
-
-    /// Applies the result of one inspection. A container that cannot be inspected never counts as gone,
-    /// because a second container would then start on its volumes.
-    fn handle_inspection(&mut self, inspected: Inspection) {
-        let containers = &mut self.observed.containers;
-        match inspected.result {
-            Ok(Some(container)) => {
-                containers.insert(container.id.clone(), container);
-            }
-            Ok(None) => self.needs_network_cleanup |= containers.remove(&inspected.container_id).is_some(),
-            Err(error) => match inspected.row {
-                Some(row) => {
-                    tracing::warn!(task = %inspected.task_id, error = %chain(&error), "cannot inspect a container, using its list entry");
-                    let container = without_inspection(containers.get(&row.id), row);
-                    containers.insert(inspected.container_id, container);
-                }
-                None => self.schedule_retry(inspected.task_id, &chain(&error)),
-            },
-        }
     }
 
     /// Removes a task's files. If the task's exited container still exists, removes only its secrets and

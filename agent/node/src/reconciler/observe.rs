@@ -1,0 +1,106 @@
+//! Updates the observed containers from the Engine's lists, events and inspections.
+
+use std::collections::BTreeSet;
+
+use skep_docker::core::container::Container;
+use skep_docker::engine::{ContainerEvent, EngineError};
+use skep_host::error_format::chain;
+use tokio::sync::mpsc;
+
+use super::Reconciler;
+use super::events::{self, Event};
+use super::inspections::Inspection;
+use crate::core::container_list::{needs_inspection, without_inspection};
+
+impl Reconciler {
+    pub(super) async fn list_containers(&mut self) -> Result<(), EngineError> {
+        let rows = self.worker.engine.list_task_containers().await?;
+        self.handle_list(rows);
+        Ok(())
+    }
+
+    pub(super) fn handle_list(&mut self, rows: Vec<Container>) {
+        let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
+        self.observed.containers.retain(|id, _| listed.contains(id));
+        for row in rows {
+            if needs_inspection(self.observed.containers.get(&row.id), &row) {
+                self.inspections.inspect_listed(row);
+            }
+        }
+        if self.file_scan.is_empty() {
+            let files = self.worker.files.clone();
+            self.file_scan.spawn_blocking(move || files.task_ids());
+        }
+    }
+
+    /// Handles one event and all events queued behind it.
+    pub(super) fn handle_events(
+        &mut self,
+        first: Option<Event>,
+        events: &mut mpsc::Receiver<Event>,
+    ) -> Result<(), EngineError> {
+        self.handle_event(first.ok_or_else(events::stream_ended)??);
+        while let Ok(event) = events.try_recv() {
+            self.handle_event(event?);
+        }
+        Ok(())
+    }
+
+    /// Handles one container event. Most events trigger an inspection of the container.
+    ///
+    /// An exit is recorded without an inspection, because the Engine responds to inspections only after it
+    /// has torn down the exited container's network. The exception is an exit that arrives while an
+    /// inspection is in flight. That inspection's outdated result could overwrite the exit, so the container
+    /// is inspected again.
+    fn handle_event(&mut self, event: ContainerEvent) {
+        if event.action == "kill" {
+            self.observed.interrupted.insert(event.task_id);
+            return;
+        }
+        let id = event.container_id;
+        let exit_code = event.exit_code.filter(|_| event.action == "die");
+        if let Some(code) = exit_code
+            && !self.inspections.is_in_flight(&id)
+            && self.observed.record_exit(&id, code, &self.desired.borrow())
+        {
+            return;
+        }
+        self.inspections.inspect_changed(id, event.task_id);
+    }
+
+    /// Applies the results of inspections. After a failed inspection, lists all containers before the
+    /// affected task proceeds. Otherwise a job that has already run and exited could still count as created,
+    /// and be started again.
+    pub(super) async fn handle_inspections(&mut self, results: Vec<Inspection>) -> Result<(), EngineError> {
+        let needs_list = results
+            .iter()
+            .any(|result| result.result.is_err() && result.row.is_none());
+        results
+            .into_iter()
+            .for_each(|inspected| self.handle_inspection(inspected));
+        if needs_list {
+            self.list_containers().await?;
+        }
+        Ok(())
+    }
+
+    /// Applies the result of one inspection. A container that cannot be inspected never counts as gone,
+    /// because a second container would then start on its volumes.
+    fn handle_inspection(&mut self, inspected: Inspection) {
+        let containers = &mut self.observed.containers;
+        match inspected.result {
+            Ok(Some(container)) => {
+                containers.insert(container.id.clone(), container);
+            }
+            Ok(None) => self.needs_network_cleanup |= containers.remove(&inspected.container_id).is_some(),
+            Err(error) => match inspected.row {
+                Some(row) => {
+                    tracing::warn!(task = %inspected.task_id, error = %chain(&error), "cannot inspect a container, using its list entry");
+                    let container = without_inspection(containers.get(&row.id), row);
+                    containers.insert(inspected.container_id, container);
+                }
+                None => self.schedule_retry(inspected.task_id, &chain(&error)),
+            },
+        }
+    }
+}
