@@ -8,11 +8,12 @@
 //! containers' link-local addresses, and `multicast` lists the receivers of broadcast and multicast.
 //! `resolved_addresses` shares the map of resolved addresses among services. `policy_transition` keeps
 //! allowed traffic flowing while rules are replaced. `accepted_connections` makes flows for the connections
-//! that are older than the policy.
+//! that are older than the policy. `contents_cache` limits `map_contents` to the changed endpoints.
 
 pub mod accepted_connections;
 pub mod backend_rows;
 pub mod btf_fallback;
+pub mod contents_cache;
 pub mod diff;
 pub mod flow_eviction;
 pub mod flow_routes;

@@ -41,8 +41,9 @@ use skep_common::{FileError, chain};
 use skep_ebpf_common::maps::FLOWS;
 use skep_ebpf_common::{COUNTER_SLOTS, Config, DROP_SLOTS, DropReason, LAYOUT};
 
+use crate::core::contents_cache::ContentsCache;
 use crate::core::local_addresses::local_addresses;
-use crate::core::map_contents::{Contents, contents, network_order};
+use crate::core::map_contents::{Contents, network_order};
 use crate::core::policy::{Actual, EgressNetworks};
 use crate::core::policy_transition;
 use crate::core::slot_allocator::ArrayContents;
@@ -134,6 +135,7 @@ pub struct Datapath {
     needs_reload: bool,
     /// The task lists and rows in the kernel. This is empty after a restart, so the first sync rewrites them.
     written: ArrayContents,
+    cache: ContentsCache,
     /// Whether the policy may have changed since open connections were last evaluated.
     is_policy_dirty: bool,
     /// A token whose weak references let a [`Watch`] detect that this `Datapath` was dropped.
@@ -196,6 +198,7 @@ impl Datapath {
             previous,
             needs_reload: false,
             written: ArrayContents::default(),
+            cache: ContentsCache::default(),
             is_policy_dirty: true,
             alive_token: Arc::default(),
         };
@@ -220,7 +223,8 @@ impl Datapath {
             return ipv6.map(|()| report);
         }
         let macs = macs(tables, &mut report);
-        let mut desired = contents(tables, &self.maps.contents.endpoints.actual, &macs);
+        let actual = &self.maps.contents.endpoints.actual;
+        let mut desired = self.cache.contents(tables, actual, &macs);
         let egress_networks = self.add_policy(&mut desired, tables);
         let local = local_addresses(tables, self.config.mesh_address);
         let both = policy_transition::egress_networks(&self.maps.egress_networks.actual, &egress_networks);
@@ -247,7 +251,7 @@ impl Datapath {
 
     /// Loads the IPv6 programs, if `tables` needs them and they are not loaded yet.
     fn load_ipv6(&mut self, tables: &Tables) -> Result<(), DatapathError> {
-        if !self.has_ipv6 && needs_ipv6(tables) {
+        if !self.has_ipv6 && tables.needs_ipv6() {
             program_loader::load_v6(&mut self.object, &self.pins)?;
             self.has_ipv6 = true;
         }
@@ -382,13 +386,6 @@ impl Datapath {
             }),
         }
     }
-}
-
-fn needs_ipv6(tables: &Tables) -> bool {
-    !tables.published_v6.is_empty()
-        || tables.nodes.iter().any(|node| node.underlay.is_ipv6())
-        || tables.floating_ips.iter().any(|entry| entry.address.is_ipv6())
-        || tables.networks.iter().any(|entry| entry.subnet.addr().is_ipv6())
 }
 
 /// Reads the MAC addresses of the interfaces of floating IPs. The addresses are not cached, because the MAC

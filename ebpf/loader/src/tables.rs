@@ -88,6 +88,15 @@ pub struct Tables {
     pub policy: Policy,
 }
 
+impl Tables {
+    pub(crate) fn needs_ipv6(&self) -> bool {
+        !self.published_v6.is_empty()
+            || self.nodes.iter().any(|node| node.underlay.is_ipv6())
+            || self.floating_ips.iter().any(|entry| entry.address.is_ipv6())
+            || self.networks.iter().any(|entry| entry.subnet.addr().is_ipv6())
+    }
+}
+
 /// The ports that a rule allows. There are at most [`skep_ebpf_common::MAX_PORT_RANGES`] ranges, unless one
 /// is [`PortRange::ALL`].
 pub type PortSet = BTreeSet<PortRange>;

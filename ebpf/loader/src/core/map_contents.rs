@@ -17,7 +17,7 @@ use skep_ebpf_common::{
 
 use crate::core::multicast;
 use crate::core::uplink_map::uplinks;
-use crate::tables::{NetworkEntry, RouterEntry, Tables};
+use crate::tables::{EndpointEntry, NetworkEntry, RouterEntry, ServiceEntry, Tables};
 
 macro_rules! contents {
     (synced { $($(#[$doc:meta])* $name:ident: HashMap<$key:ty, $value:ty>, $entries:expr, $field:ident;)+ }
@@ -38,6 +38,26 @@ with_maps!(contents);
 /// that replies of draining flows are still translated.
 pub fn contents(
     tables: &Tables,
+    actual: &BTreeMap<EndpointKey, EndpointValue>,
+    macs: &BTreeMap<u32, [u8; 6]>,
+) -> Contents {
+    let all = Members {
+        endpoints: tables.endpoints.iter().collect(),
+        services: tables.services.iter().collect(),
+    };
+    contents_with(tables, &all, actual, macs)
+}
+
+/// Some of the endpoints and services of the tables, in the same order.
+pub struct Members<'a> {
+    pub endpoints: Vec<&'a EndpointEntry>,
+    pub services: Vec<&'a ServiceEntry>,
+}
+
+/// Like [`contents`], but only with these members. They must include all local endpoints.
+pub fn contents_with(
+    tables: &Tables,
+    members: &Members<'_>,
     actual: &BTreeMap<EndpointKey, EndpointValue>,
     macs: &BTreeMap<u32, [u8; 6]>,
 ) -> Contents {
@@ -79,8 +99,8 @@ pub fn contents(
         .iter()
         .map(|n| (n.vni | key_bit(n.gateway), network(n)))
         .collect();
-    add_endpoints(&mut contents, tables, actual);
-    add_services(&mut contents, tables);
+    add_endpoints(&mut contents, tables, members, actual);
+    add_services(&mut contents, &members.services);
     add_source_ports(&mut contents, tables);
     contents.host_aliases = host_aliases(tables, &contents.networks);
     contents.routers = tables.routers.iter().map(router).collect();
@@ -177,8 +197,13 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
 }
 
 /// Adds the containers' endpoints. A local endpoint also gets entries in `SOURCES` and `INTERFACES`.
-fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>) {
-    let serving: BTreeMap<EndpointKey, Address> = tables
+fn add_endpoints(
+    contents: &mut Contents,
+    tables: &Tables,
+    members: &Members<'_>,
+    actual: &BTreeMap<EndpointKey, EndpointValue>,
+) {
+    let serving: BTreeMap<EndpointKey, Address> = members
         .services
         .iter()
         .flat_map(|s| {
@@ -187,10 +212,10 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<End
                 .map(|b| (endpoint_key(s.vni, *b), address(s.vip)))
         })
         .collect();
-    let vips: BTreeSet<(u32, Address)> = tables.services.iter().map(|s| (s.vni, address(s.vip))).collect();
+    let vips: BTreeSet<(u32, Address)> = members.services.iter().map(|s| (s.vni, address(s.vip))).collect();
     let ingress_endpoints = ingress_endpoints(tables);
     let mac_tails = mac_tails(tables);
-    for entry in &tables.endpoints {
+    for entry in &members.endpoints {
         let endpoint = endpoint_key(entry.vni, entry.address);
         let current_vip = serving.get(&endpoint).copied();
         let previous_vip = actual.get(&endpoint).map(|old| old.vip);
@@ -243,8 +268,8 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<End
 }
 
 /// Adds the VIPs and their backends. The containers' endpoints must already be in `contents`.
-fn add_services(contents: &mut Contents, tables: &Tables) {
-    for service in &tables.services {
+fn add_services(contents: &mut Contents, services: &[&ServiceEntry]) {
+    for service in services {
         let vip = endpoint_key(service.vni, service.vip);
         // Sort the backends, so that the same backends always get the same slots in `BACKENDS`. Skip a
         // backend without an endpoint, because it is unreachable.
