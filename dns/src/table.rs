@@ -2,7 +2,8 @@
 //! `agent/network/src/dns/core/container_table.rs` fills the table, and `core/lookup.rs` looks names up in
 //! it.
 //!
-//! The agent always replaces the whole table, and never edits it.
+//! The agent edits the table through `Arc::make_mut`. So a query in progress keeps its version, and the weak
+//! reference of a reply cache no longer matches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

@@ -14,7 +14,7 @@ use crate::floating_ip::core::placement::{self, Placements};
 use crate::links::core::uplinks::Uplinks;
 use crate::mesh::core::entries::{self as mesh, MeshInputs};
 use crate::mesh::core::source_ports;
-use crate::overlay::core::entries::{self as overlay, OverlayInputs};
+use crate::overlay::core::entries::{self as overlay, Members, Nodes, OverlayInputs};
 use crate::peers::core::peer_addresses;
 use crate::policy::core::rules;
 
@@ -38,7 +38,15 @@ pub struct BuildOutput {
     pub problems: Vec<String>,
 }
 
+/// Builds all tables without reusing anything. `reconciler/core/incremental.rs` must give the same result.
+#[cfg(test)]
 pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
+    let members = overlay::members(&inputs.overlay, inputs.overlay.assignments);
+    build_with(inputs, overlay::nodes(&inputs.overlay), members)
+}
+
+/// Builds the tables from the given nodes and members, and the entries of all other features.
+pub fn build_with(inputs: &Inputs<'_>, nodes: Nodes, members: Members) -> BuildOutput {
     let OverlayInputs {
         assignments,
         health,
@@ -47,6 +55,11 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     } = inputs.overlay;
     let mut problems = Vec::new();
     let mut tables = Tables {
+        nodes: nodes.entries,
+        node_addresses: nodes.addresses,
+        unconfirmed_addresses: nodes.unconfirmed,
+        endpoints: members.endpoints,
+        services: members.services,
         uplinks: inputs.uplinks.entries.clone(),
         other_addresses: inputs.uplinks.other_addresses.clone(),
         gwbridge: inputs.gwbridge.cloned(),

@@ -30,7 +30,8 @@ use skep_model::{
     ServiceAssignment, ServiceId, TaskState, WorkloadAssignment, egress_rules_of,
 };
 
-use self::entry::{ips, key};
+use self::entry::ips;
+pub(crate) use self::entry::key;
 use crate::core::constants::DNS_PORT;
 use crate::core::endpoint::Endpoints;
 use crate::policy::core::rules::{self, Isolation};
@@ -42,18 +43,21 @@ pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 #[cfg(test)]
 pub fn table(assignments: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
     let endpoints = Vec::from_iter(assignments.endpoints.values().map(Cow::Borrowed));
-    table_with_endpoints(assignments, &endpoints, namespaces)
+    table_with_endpoints(assignments, &assignments.services, &endpoints, namespaces)
 }
 
-/// Builds the table for a node with these assignments. Names resolve to `endpoints`. `namespaces` are the
-/// network namespaces of local containers, by address.
+/// Builds the table for a node with these assignments. The zones have the names of `services` and
+/// `endpoints`. `namespaces` are the network namespaces of local containers, by address.
+///
+/// `reconciler/core/service_index.rs` must know every input of the zones, and every name in them.
 pub fn table_with_endpoints(
     assignments: &Assignments,
+    services: &BTreeMap<String, ServiceAssignment>,
     endpoints: &[Cow<'_, EndpointAssignment>],
     namespaces: &BTreeMap<IpAddr, PathBuf>,
 ) -> Table {
     let endpoints: Vec<&EndpointAssignment> = endpoints.iter().map(|endpoint| &**endpoint).collect();
-    let builder = TableBuilder::new(assignments, &endpoints, namespaces);
+    let builder = TableBuilder::new(assignments, services, &endpoints, namespaces);
     let mut table = Table::default();
     for network in assignments.networks.values().filter(|network| !network.ingress) {
         table
@@ -110,6 +114,7 @@ struct Container<'a> {
 impl<'a> TableBuilder<'a> {
     fn new(
         assignments: &'a Assignments,
+        all_services: &'a BTreeMap<String, ServiceAssignment>,
         all_endpoints: &[&'a EndpointAssignment],
         namespaces: &BTreeMap<IpAddr, PathBuf>,
     ) -> Self {
@@ -163,7 +168,7 @@ impl<'a> TableBuilder<'a> {
                 .insert(attachment.network.network_id.to_string(), links.collect());
         }
         let mut services: BTreeMap<&NetworkId, Vec<_>> = BTreeMap::new();
-        for service in assignments.services.values() {
+        for service in all_services.values() {
             services.entry(&service.network_id).or_default().push(service);
         }
         let mut endpoints: BTreeMap<&NetworkId, Vec<_>> = BTreeMap::new();
@@ -294,14 +299,17 @@ fn audiences<'a>(
     isolation: &Isolation,
     owners: impl Iterator<Item = (&'a Option<WorkloadAssignment>, &'a Vec<Address>)>,
 ) -> BTreeMap<IpAddr, Arc<BTreeSet<u64>>> {
-    let mut by_name: BTreeMap<&str, Arc<BTreeSet<u64>>> = BTreeMap::new();
+    let mut by_name: BTreeMap<&str, (&WorkloadAssignment, Arc<BTreeSet<u64>>)> = BTreeMap::new();
     let mut audiences = BTreeMap::new();
     for (workload, addresses) in owners {
         let audience = workload.as_ref().map_or_else(Arc::default, |workload| {
-            let cached = by_name.entry(&workload.name);
-            cached
-                .or_insert_with(|| Arc::new(isolation.audience(workload)))
-                .clone()
+            let compute = || (workload, Arc::new(isolation.audience(workload)));
+            let cached = by_name.entry(&workload.name).or_insert_with(compute);
+            // A plain container may have the name of a service.
+            if cached.0 != workload {
+                *cached = compute();
+            }
+            cached.1.clone()
         });
         audiences.extend(addresses.iter().map(|address| (address.ip(), audience.clone())));
     }

@@ -32,17 +32,25 @@ pub struct OverlayInputs<'a> {
     pub mtu: u32,
 }
 
-impl<'a> OverlayInputs<'a> {
-    pub fn backends(&self) -> Backends<'a> {
-        Backends {
-            assignments: self.assignments,
-            health: self.health,
-            locals: self.locals,
-        }
-    }
+/// The entries that depend only on the peers, the swarm's settings, the tunnel's addresses and the MTU.
+#[derive(Debug, Clone)]
+pub struct Nodes {
+    pub entries: Vec<NodeEntry>,
+    /// See [`Tables::node_addresses`].
+    pub addresses: BTreeSet<IpAddr>,
+    /// See [`Tables::unconfirmed_addresses`].
+    pub unconfirmed: BTreeSet<IpAddr>,
 }
 
-/// Adds the overlay networks to `tables`. Adds a message to `problems` for each entry that is left out.
+/// The endpoints and virtual IPs on the overlay networks.
+#[derive(Debug, Clone, Default)]
+pub struct Members {
+    pub endpoints: Vec<EndpointEntry>,
+    pub services: Vec<ServiceEntry>,
+}
+
+/// Adds the overlay networks and their routers to `tables`. Adds a message to `problems` for each entry that
+/// is left out.
 pub fn add_entries(inputs: &OverlayInputs<'_>, tables: &mut Tables, problems: &mut Vec<String>) {
     let networks = networks(inputs.assignments);
     for network in networks.values() {
@@ -53,13 +61,31 @@ pub fn add_entries(inputs: &OverlayInputs<'_>, tables: &mut Tables, problems: &m
     }
     let derived = derived_ingress_entry(inputs, &tables.networks);
     tables.networks.extend(derived);
-    tables.nodes = node_entries(inputs);
-    let peers = inputs.assignments.peers.values();
-    tables.node_addresses = peers.flat_map(|peer| peer.addresses()).collect();
-    tables.unconfirmed_addresses = &tables.node_addresses - &confirmed(inputs.assignments);
-    tables.endpoints = endpoint_entries(inputs, &networks);
     tables.routers = router_containers::entries(inputs.assignments, problems);
-    tables.services = service_entries(inputs, &networks);
+}
+
+pub fn nodes(inputs: &OverlayInputs<'_>) -> Nodes {
+    let peers = inputs.assignments.peers.values();
+    let addresses: BTreeSet<IpAddr> = peers.flat_map(|peer| peer.addresses()).collect();
+    Nodes {
+        entries: node_entries(inputs),
+        unconfirmed: &addresses - &confirmed(inputs.assignments),
+        addresses,
+    }
+}
+
+/// Builds the entries of all local endpoints, and of the services and remote endpoints in `part`.
+pub fn members(inputs: &OverlayInputs<'_>, part: &Assignments) -> Members {
+    let networks = networks(inputs.assignments);
+    let backends = Backends {
+        assignments: part,
+        health: inputs.health,
+        locals: inputs.locals,
+    };
+    Members {
+        endpoints: endpoint_entries(inputs, part, &networks),
+        services: service_entries(&backends, &networks),
+    }
 }
 
 /// The overlay networks by id. The data plane does not handle other networks.
@@ -161,6 +187,7 @@ fn node_entries(inputs: &OverlayInputs<'_>) -> Vec<NodeEntry> {
 
 fn endpoint_entries(
     inputs: &OverlayInputs<'_>,
+    part: &Assignments,
     networks: &BTreeMap<&NetworkId, &NetworkAssignment>,
 ) -> Vec<EndpointEntry> {
     // Local endpoints come from the driver, not from the managers. A task's network must work before the
@@ -183,7 +210,7 @@ fn endpoint_entries(
             entries.insert((local.vni, address), entry);
         }
     }
-    let remote = inputs.assignments.endpoints.values();
+    let remote = part.endpoints.values();
     for endpoint in remote.filter(|endpoint| endpoint.node_index != inputs.health.self_index) {
         let Some(network) = networks.get(&endpoint.network_id) else {
             continue;
@@ -215,11 +242,11 @@ fn leaf_addresses(assignments: &Assignments) -> BTreeSet<(&NetworkId, Ipv4Addr)>
 }
 
 fn service_entries(
-    inputs: &OverlayInputs<'_>,
+    inputs: &Backends<'_>,
     networks: &BTreeMap<&NetworkId, &NetworkAssignment>,
 ) -> Vec<ServiceEntry> {
     let mut entries = Vec::new();
-    let all = inputs.backends().addresses();
+    let all = inputs.addresses();
     for service in inputs.assignments.services.values() {
         let Some(network) = networks.get(&service.network_id) else {
             continue;

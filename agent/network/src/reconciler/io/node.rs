@@ -20,6 +20,7 @@ use crate::mesh::io::ipv6::IngressIpv6;
 use crate::mesh::io::port_reservation::PortGuards;
 use crate::overlay::io::egress_ipv6::EgressIpv6;
 use crate::peers::core::health::NodeHealth;
+use crate::reconciler::core::incremental::Incremental;
 use crate::reconciler::core::order::Input;
 use crate::reconciler::core::step_run::{Inputs, StepResult, StepRun};
 use crate::reconciler::io::channels::{ReconcilerRequest, Sinks, Sources, StopRequest};
@@ -36,6 +37,7 @@ pub struct NetworkReconciler {
     pub(super) sinks: Sinks,
     pub(super) values: Values,
     pub(super) features: Features,
+    pub(super) incremental: Incremental,
     /// The events since the last pass.
     events: Inputs,
     stop_request: Option<StopRequest>,
@@ -77,6 +79,7 @@ impl NetworkReconciler {
             sinks,
             values,
             features,
+            incremental: Incremental::default(),
             events: Inputs::new(),
             stop_request: None,
         }

@@ -16,7 +16,7 @@ use crate::bridges::io::aliases;
 use crate::core::ports::published_ports;
 use crate::core::problems::{Problem, port_advice};
 use crate::datapath::core::tables;
-use crate::dns::core::{container_table, own_addresses};
+use crate::dns::core::own_addresses;
 use crate::dns::io::host_settings;
 use crate::firewall::core::docker_user;
 use crate::floating_ip::core::placement;
@@ -30,6 +30,7 @@ use crate::overlay::core::entries::OverlayInputs;
 use crate::peers::core::probes;
 use crate::port_forwarding::core::mesh as forwarding;
 use crate::port_forwarding::io::file::PortForwardingFile;
+use crate::reconciler::core::incremental::patch_dns;
 use crate::reconciler::core::order::{Input, Step};
 use crate::reconciler::core::step_run::{StepError, StepResult, StepRun};
 use crate::reconciler::io::node::NetworkReconciler;
@@ -276,9 +277,10 @@ impl NetworkReconciler {
 
     fn tables(&mut self, run: &mut StepRun) {
         let values = &self.values;
-        let mut built = tables::build(&tables::Inputs {
+        let assignments = values.assignments.read(run);
+        let inputs = tables::Inputs {
             overlay: OverlayInputs {
-                assignments: values.assignments.read(run),
+                assignments,
                 health: values.health.read(run),
                 locals: values.endpoints.read(run),
                 tunnel_addresses: values.tunnel_addresses.read(run),
@@ -289,7 +291,8 @@ impl NetworkReconciler {
             floating_ip_interfaces: values.placements.read(run),
             gwbridge: values.gwbridge.read(run).as_ref(),
             data_path_address: self.config.data_path_address,
-        });
+        };
+        let mut built = self.incremental.tables(assignments, &inputs);
         run.problems.extend(built.problems);
         if let Some(host) = values.forwarded_ports.read(run) {
             run.problems
@@ -342,17 +345,19 @@ impl NetworkReconciler {
 
     fn dns(&mut self, run: &StepRun) {
         let backends = self.values.backends(run);
-        let namespaces = container_table::namespaces(backends.locals);
-        let mut table = container_table::table_with_endpoints(
-            backends.assignments,
-            &backends.effective_endpoints(),
-            &namespaces,
-        );
+        let assignments = self.values.assignments.read(run);
+        let (mut table, stale) = self
+            .incremental
+            .dns(assignments, backends.health, backends.locals);
         let local = &self.values.uplinks.read(run).other_addresses;
         let gwbridge = self.values.gwbridge.read(run).as_ref().map(|entry| entry.address);
         own_addresses::exclude(&mut table, backends.assignments, local, gwbridge);
-        let table = Arc::new(table);
-        self.sinks.dns.send_replace(table.clone());
+        let sink = &self.sinks.dns;
+        match stale {
+            None => drop(sink.send_replace(Arc::new(table))),
+            Some(stale) => sink.send_modify(|current| patch_dns(Arc::make_mut(current), table, &stale)),
+        }
+        let table = Arc::clone(&sink.borrow());
         self.features
             .resolvers
             .sync(backends.locals, &table, backends.assignments);

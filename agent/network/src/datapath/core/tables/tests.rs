@@ -14,6 +14,7 @@ use skep_model::{
 
 use super::*;
 use crate::core::endpoint::ConnectedEndpoint;
+use crate::overlay::core::backends::Backends;
 use crate::peers::core::ended_tasks::task_hash;
 use crate::peers::core::health::NodeHealth;
 
@@ -146,7 +147,12 @@ fn with<T>(
 }
 
 fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
-    inputs.overlay.backends().effective_assignments()
+    let backends = Backends {
+        assignments: inputs.overlay.assignments,
+        health: inputs.overlay.health,
+        locals: inputs.overlay.locals,
+    };
+    backends.effective_assignments()
 }
 
 /// Builds the tables and the effective assignments, with `health` in place of that in `inputs`.
