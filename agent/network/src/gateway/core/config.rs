@@ -3,17 +3,21 @@
 //! labels refer to by name. The feed also says why a service is unreachable, for example "is on no overlay
 //! network".
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_model::gateway::no_network_error;
 use skep_model::{
-    Assignments, DenyListChanges, HostNetworkBackends, HostResolution, NetworkId, ServiceId, v4, v6,
+    Assignments, DenyListChanges, EndpointAssignment, HostNetworkBackends, HostResolution, NetworkId,
+    ServiceId, v4, v6,
 };
 use skep_routing::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedService, Feed, Host, Hosts};
 
 use crate::access::core::deny_list::DenyRules;
 use crate::core::endpoint::ConnectedEndpoint;
+use crate::overlay::core::backends::Backends;
+use crate::peers::core::health::NodeHealth;
 
 /// Everything that the agent sends to the gateway: the configuration and the deny list. Each gateway process
 /// gets the complete deny list once, and then only its changes.
@@ -49,20 +53,25 @@ impl GatewayInput {
     }
 }
 
-/// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `assignments`,
-/// unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
-pub fn build_config(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Option<Feed> {
+/// Builds the gateway's configuration, or returns `None` if this node has no gateway task.
+pub fn build_config(backends: &Backends<'_>) -> Option<Feed> {
+    let Backends {
+        assignments,
+        health,
+        locals,
+    } = *backends;
     let gateway = assignments.gateways.values().next()?;
+    let effective = backends.effective_endpoints();
     let reach = Reachability {
         assignments,
         connected_networks: connected_networks(assignments, &gateway.service_id, locals),
-        endpoints: endpoints(assignments),
+        endpoints: endpoints(&effective),
     };
     let services = assignments.exposed.values().map(|service| {
         let id = service.service_id.as_str();
         let network = &service.network_id;
         let (tasks, error) = match &service.on_host {
-            Some(on_host) => (host_backends(on_host), on_host.error.clone()),
+            Some(on_host) => (host_backends(on_host, health), on_host.error.clone()),
             None => (
                 reach.tasks(id, network),
                 reach.unreachable_reason(&service.name, network),
@@ -186,13 +195,9 @@ fn connected_networks<'a>(
 }
 
 /// Tasks and plain containers that accept new requests, keyed by service or attachment id, and by network.
-fn endpoints(assignments: &Assignments) -> BTreeMap<(&str, &str), Vec<Backend>> {
+fn endpoints<'a>(effective: &'a [Cow<'_, EndpointAssignment>]) -> BTreeMap<(&'a str, &'a str), Vec<Backend>> {
     let mut all: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
-    for endpoint in assignments
-        .endpoints
-        .values()
-        .filter(|endpoint| !endpoint.draining)
-    {
+    for endpoint in effective.iter().filter(|endpoint| !endpoint.draining) {
         let address = v4(&endpoint.addresses).map(Into::into);
         let Some(address) = address.or_else(|| v6(&endpoint.addresses).map(Into::into)) else {
             continue;
@@ -211,8 +216,11 @@ fn endpoints(assignments: &Assignments) -> BTreeMap<(&str, &str), Vec<Backend>> 
     all
 }
 
-fn host_backends(on_host: &HostNetworkBackends) -> Vec<Backend> {
-    let tasks = on_host.tasks.iter().map(|task| Backend {
+fn host_backends(on_host: &HostNetworkBackends, health: &NodeHealth) -> Vec<Backend> {
+    let reachable = on_host.tasks.iter().filter(|task| {
+        health.is_alive(task.node_index) && !health.is_withdrawn(task.node_index, &task.task_id)
+    });
+    let tasks = reachable.map(|task| Backend {
         task_id: task.task_id.to_string(),
         address: task.address.ip(),
     });
@@ -273,6 +281,18 @@ mod tests {
         items
     }
 
+    fn config_for(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Option<Feed> {
+        let health = NodeHealth {
+            self_index: 1,
+            ..NodeHealth::default()
+        };
+        build_config(&Backends {
+            assignments,
+            health: &health,
+            locals,
+        })
+    }
+
     fn connected_endpoints() -> BTreeMap<String, ConnectedEndpoint> {
         let local = ConnectedEndpoint {
             alias_index: None,
@@ -291,7 +311,7 @@ mod tests {
 
     #[test]
     fn draining_tasks_get_no_new_requests() {
-        let feed = build_config(&items(), &connected_endpoints()).unwrap();
+        let feed = config_for(&items(), &connected_endpoints()).unwrap();
         let service = &feed.services[0];
         assert_eq!((service.name.as_str(), service.error.as_str()), ("shop_web", ""));
         let tasks: Vec<&str> = service.tasks.iter().map(|task| task.task_id.as_str()).collect();
@@ -302,7 +322,7 @@ mod tests {
     /// Packets to a network that the container is not on yet would leave the node.
     #[test]
     fn config_has_no_tasks_until_gateway_joins_network() {
-        let feed = build_config(&items(), &BTreeMap::new()).unwrap();
+        let feed = config_for(&items(), &BTreeMap::new()).unwrap();
         assert!(feed.services[0].tasks.is_empty());
         assert!(!feed.services[0].error.is_empty());
         assert!(!feed.hosts["auth"].error.is_empty());
@@ -311,7 +331,7 @@ mod tests {
     #[test]
     fn host_name_resolves_to_vip_or_else_tasks() {
         let addresses = |items: &Assignments| {
-            build_config(items, &connected_endpoints()).unwrap().hosts["auth"]
+            config_for(items, &connected_endpoints()).unwrap().hosts["auth"]
                 .addresses
                 .clone()
         };

@@ -46,8 +46,9 @@ impl<'a> Backends<'a> {
         backends
     }
 
-    /// Returns the endpoints for DNS, in the order of the assignments. Endpoints that get no new connections
-    /// are marked as draining. Only the endpoints that differ from their assignment are copied.
+    /// Returns the endpoints for DNS and the gateway, in the order of the assignments. Endpoints that get no
+    /// new connections are marked as draining. Only the endpoints that differ from their assignment are
+    /// copied.
     pub fn effective_endpoints(&self) -> Vec<Cow<'a, EndpointAssignment>> {
         let is_chosen = self.backend_filter();
         let mut endpoints = Vec::new();
@@ -68,28 +69,6 @@ impl<'a> Backends<'a> {
             endpoints.push(endpoint);
         }
         endpoints
-    }
-
-    /// Returns a copy of the assignments for the gateway, with the [`Self::effective_endpoints`].
-    pub fn effective_assignments(&self) -> Assignments {
-        let mut assignments = self.assignments.clone();
-        for (endpoint, effective) in assignments.endpoints.values_mut().zip(self.effective_endpoints()) {
-            if let Cow::Owned(effective) = effective {
-                *endpoint = effective;
-            }
-        }
-        for on_host in assignments
-            .exposed
-            .values_mut()
-            .filter_map(|service| service.on_host.as_mut())
-        {
-            let tasks = &mut on_host.tasks;
-            tasks.retain(|task| {
-                self.health.is_alive(task.node_index)
-                    && !self.health.is_withdrawn(task.node_index, &task.task_id)
-            });
-        }
-        assignments
     }
 
     /// Returns a predicate that accepts the endpoints that get new connections. Normally only reachable

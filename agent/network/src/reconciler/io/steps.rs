@@ -368,15 +368,10 @@ impl NetworkReconciler {
         let bans = self.values.bans.read(run);
         let gwbridge = self.values.gwbridge.read(run).as_ref().map(|entry| entry.address);
         let bridges = &self.values.uplinks.read(run).other_addresses;
-        // The effective assignments are a copy, which a node without a gateway does not need.
-        let has_gateway = !backends.assignments.gateways.is_empty();
-        let input = has_gateway
-            .then(|| backends.effective_assignments())
-            .and_then(|visible| {
-                let mut feed = build_config(&visible, backends.locals)?;
-                feed.internal_networks = internal_networks::list(&visible, gwbridge, bridges);
-                Some(Arc::new(GatewayInput::new(feed, &visible, bans)))
-            });
+        let input = build_config(&backends).map(|mut feed| {
+            feed.internal_networks = internal_networks::list(backends.assignments, gwbridge, bridges);
+            Arc::new(GatewayInput::new(feed, backends.assignments, bans))
+        });
         publish(&self.sinks.gateway, input);
     }
 

@@ -152,7 +152,10 @@ fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
         health: inputs.overlay.health,
         locals: inputs.overlay.locals,
     };
-    backends.effective_assignments()
+    let endpoints = backends.effective_endpoints().into_iter();
+    endpoints
+        .map(|endpoint| Assignments::single(endpoint.into_owned()))
+        .collect()
 }
 
 /// Builds the tables and the effective assignments, with `health` in place of that in `inputs`.
