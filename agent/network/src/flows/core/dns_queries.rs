@@ -40,6 +40,15 @@ impl DnsQueries {
         self.pending.is_empty()
     }
 
+    /// The addresses that isolation has hidden from the pending queries.
+    pub fn hidden_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let violations = self.pending.keys().flat_map(|query| &query.violations);
+        violations.filter_map(|violation| match &violation.rule {
+            Rule::Egress => None,
+            Rule::Isolation { address, .. } => Some(*address),
+        })
+    }
+
     /// Returns a flow for each allowed query and for each violation since the last call. `client` describes
     /// the local container with an address. `service` names the owner of an address in a network.
     pub fn take_flows(

@@ -2,6 +2,8 @@
 //! services, tasks and nodes. If a dropped packet's destination is unknown in the sender's network, it is
 //! looked up in the other networks.
 
+mod excerpt;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};

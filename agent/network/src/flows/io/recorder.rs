@@ -219,17 +219,17 @@ impl Recorder {
         }
         let assignments = self.setup.desired.borrow_and_update().assignments.clone();
         let locals = self.setup.locals.borrow_and_update().clone();
-        let mut all_assignments = std::mem::replace(&mut self.assignments, assignments);
+        let previous = std::mem::replace(&mut self.assignments, assignments);
         let mut all_locals = std::mem::replace(&mut self.locals, locals);
         if self.aggregator.is_empty() {
             return;
         }
         // The traffic may belong to a container that has just started, or to one that has just ended.
-        if !Arc::ptr_eq(&all_assignments, &self.assignments) {
-            Arc::make_mut(&mut all_assignments).extend([Assignments::clone(&self.assignments)]);
-        }
         Arc::make_mut(&mut all_locals).extend(Endpoints::clone(&self.locals));
-        let mut flows = self.aggregator.take_flows(&all_assignments, &all_locals, now);
+        let excerpt = self
+            .aggregator
+            .excerpt(&[&*previous, &*self.assignments], &all_locals);
+        let mut flows = self.aggregator.take_flows(&excerpt, &all_locals, now);
         let renamed = self.aggregator.rename(&mut self.flows_in_period);
         let with_address = flows.iter().filter(|flow| !flow.to.address.is_empty());
         self.flows_in_period.extend(with_address.cloned());

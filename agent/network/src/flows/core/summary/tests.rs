@@ -98,7 +98,13 @@ fn one(seen: FlowSample) -> Flow {
     let mut sums = FlowAggregator::default();
     sums.add(seen.clone());
     sums.add(seen);
+    let excerpt = sums.excerpt(&[&items()], &BTreeMap::new());
+    let mut copy = FlowAggregator {
+        samples: sums.samples.clone(),
+        ..FlowAggregator::default()
+    };
     let mut flows = sums.take_flows(&items(), &BTreeMap::new(), 7);
+    assert_eq!(copy.take_flows(&excerpt, &BTreeMap::new(), 7), flows);
     assert!(sums.is_empty());
     assert_eq!(flows.len(), 1, "{flows:?}");
     flows.remove(0)
