@@ -23,6 +23,7 @@ pub mod io;
 #[cfg(test)]
 mod simulation;
 
+pub use self::core::detector::observers::observers_of;
 pub use self::core::keys::Keys;
 pub use self::core::lease::AddressProbe;
 pub use self::core::lease_status::{LeaseStatus, Reason};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use skep_common::watch_channel::publish;
 use skep_ebpf_loader::{DatapathError, DsrProbes};
-use skep_failover::DEFAULT_PORT;
+use skep_failover::{DEFAULT_PORT, observers_of};
 use skep_host::error_format::chain;
 use skep_model::{Assignments, Dsr};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -81,8 +81,7 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
                 detector.record_packet(node, now);
             }
         }
-        // The test packets are IPv4, so the result stays unknown in an IPv6 swarm.
-        let responsive = &responsive_nodes(setup) & &peers(&assignments).map(|(node, _)| node).collect();
+        let responsive = &responsive_nodes(setup) & &partners(&assignments, setup.self_index);
         let (verdict, missing) = detector.evaluate(&responsive, now);
         publish(&setup.status, dsr_status(&assignments, verdict, &missing));
         let Some(key) = keys.signing_key() else { continue };
@@ -95,6 +94,13 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
             }
         }
     }
+}
+
+/// The nodes with which this node exchanges test packets. Their number does not grow with the swarm. The
+/// packets are IPv4, so an IPv6 swarm has no partners, and its result stays unknown.
+fn partners(assignments: &Assignments, self_index: u32) -> BTreeSet<u32> {
+    let nodes = peers(assignments).map(|(node, _)| node).chain([self_index]);
+    observers_of(&nodes.collect(), self_index)
 }
 
 /// Nodes that are not marked as dead and have responded to a probe.

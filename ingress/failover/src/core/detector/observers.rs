@@ -12,13 +12,22 @@ const OBSERVERS_PER_SIDE: usize = 8;
 /// nodes with the same node list get the same result. When a node joins or leaves, few assignments change.
 pub fn observers(nodes: &BTreeSet<u32>) -> BTreeMap<u32, BTreeSet<u32>> {
     let ring = ring(nodes);
+    let all = ring.iter().enumerate();
+    all.map(|(at, node)| (*node, neighbours(&ring, at))).collect()
+}
+
+/// Returns one node's entry of [`observers`]. It is empty if the node is not in `nodes`.
+pub fn observers_of(nodes: &BTreeSet<u32>, node: u32) -> BTreeSet<u32> {
+    let ring = ring(nodes);
+    let at = ring.iter().position(|other| *other == node);
+    at.map(|at| neighbours(&ring, at)).unwrap_or_default()
+}
+
+fn neighbours(ring: &[u32], at: usize) -> BTreeSet<u32> {
     let count = ring.len();
-    let neighbours = |at: usize| -> BTreeSet<u32> {
-        let distances = 1..=OBSERVERS_PER_SIDE.min(count - 1);
-        let positions = distances.flat_map(|distance| [at + distance, at + count - distance]);
-        positions.map(|position| ring[position % count]).collect()
-    };
-    (0..count).map(|at| (ring[at], neighbours(at))).collect()
+    let distances = 1..=OBSERVERS_PER_SIDE.min(count - 1);
+    let positions = distances.flat_map(|distance| [at + distance, at + count - distance]);
+    positions.map(|position| ring[position % count]).collect()
 }
 
 /// Orders the nodes by a hash (SplitMix64). The nodes of a rack often have consecutive indexes, and must not
@@ -51,6 +60,7 @@ mod tests {
         for (node, observers) in &before {
             assert_eq!(observers.len(), 2 * OBSERVERS_PER_SIDE);
             assert!(!observers.contains(node));
+            assert_eq!(*observers, observers_of(&nodes, *node));
             assert!(observers.iter().all(|other| before[other].contains(node)));
         }
         let fewer: BTreeSet<u32> = nodes.iter().copied().filter(|node| *node != 50).collect();
