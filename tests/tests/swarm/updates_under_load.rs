@@ -260,7 +260,7 @@ fn a_stop_waits_for_the_connections(fixture: &Fixture) -> Result<()> {
         "--replicas-max-per-node=1",
     ];
     create(fixture, "web", &options, &[])?;
-    swarm::wait_for_replicas(fixture.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(fixture.node(1), "web", "1/1 (max 1 per node)", DEFAULT_TIMEOUT)?;
     let old = swarm::containers(&fixture.cluster, "web")?;
     // The client connects through a node that does not run the task, and so has no state for the connection.
     let entry = fixture
