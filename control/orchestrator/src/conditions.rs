@@ -4,6 +4,7 @@
 //! To add a kind of object, list it in `KINDS`, and add its row to `tests/conditions.rs`. Explain the ids of
 //! its findings in `docs/reference/troubleshooting.md`.
 
+mod backends;
 mod backups;
 pub mod claims;
 mod cron;

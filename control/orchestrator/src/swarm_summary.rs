@@ -7,6 +7,7 @@ use serde::Serialize;
 use skep_model::api::status::{Count, Overview};
 use skep_model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, TaskState};
 
+use crate::gateway::is_exposed;
 use crate::state::{By, ClusterState, is_completed, is_job, occupies_slot, should_run};
 
 /// The task counts that `docker service ls` shows in the column REPLICAS.
@@ -80,9 +81,17 @@ impl<'a> ServiceTasks<'a> {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
 
+    /// Whether the service publishes a port or has a route, so that clients need a running task.
+    pub fn is_server(&self) -> bool {
+        !self.service.ports.is_empty() || is_exposed(&self.service.spec.labels, false)
+    }
+
     /// The number of tasks that should run now. A slot does not count if its task has completed and the
-    /// restart policy does not restart it.
+    /// restart policy does not restart it, unless the service is a server.
     pub fn expected_tasks(&self) -> u64 {
+        if self.is_server() {
+            return self.status.desired_tasks;
+        }
         let policy = self.service.spec.task.restart.as_ref();
         if policy.is_none_or(|policy| policy.condition() == RestartCondition::Any) {
             return self.status.desired_tasks;

@@ -18,6 +18,7 @@ fn printed_advice_ends_each_fault(_: &()) -> Result<()> {
     swarm::form(&cluster)?;
     failing_cron_job(cluster.node(1))?;
     crash_loop(cluster.node(1))?;
+    stopped_server(cluster.node(1))?;
     paused_update(&cluster)?;
     floating_ip_without_holder(cluster.node(1))?;
     lost_manager(&cluster)
@@ -73,6 +74,20 @@ fn crash_loop(node: &Node) -> Result<()> {
     })?;
     let remove = || node.docker_ok(&["service", "rm", "crash"]).map(drop);
     check_fault(node, "service crash", Repair::AdviceThen(&remove))
+}
+
+/// The first task ends with exit code 0 when it is stopped, which `on-failure` does not restart.
+fn stopped_server(node: &Node) -> Result<()> {
+    let options = "service create --detach --name=term --constraint=node.hostname==node1 --publish=8086:80 \
+                   --restart-condition=on-failure busybox sh -c";
+    let script = "trap 'exit 0' TERM; httpd -p 80; while :; do sleep 1; done";
+    node.docker_ok(&Vec::from_iter(options.split(' ').chain([script])))?;
+    swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;
+    let container = node.docker_ok(&["ps", "--quiet", "--filter=name=term"])?;
+    node.docker_ok(&["stop", &container])?;
+    check_fault(node, "service term runs 0 of 1 tasks", Repair::Advice)?;
+    swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;
+    node.docker_ok(&["service", "rm", "term"]).map(drop)
 }
 
 fn paused_update(cluster: &Cluster) -> Result<()> {

@@ -4,7 +4,9 @@ use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
 
+use super::backends::without_task;
 use super::evidence::{Certificate, Evidence};
+use crate::gateway::gateway;
 use crate::state::ClusterState;
 
 /// A certificate is reported when less than `1 / CERT_LIFETIME_DIVISOR` of its lifetime remains. Renewal
@@ -15,14 +17,24 @@ pub const CERT_WARN_SECS: i64 = 14 * DAY;
 const DAY: i64 = 24 * 3600;
 const LIST_CERTIFICATES: &str = "skep gateway certificate ls";
 
-pub fn routes(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
+/// A route needs a task of the gateway, and a task of its own service.
+pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
+    let no_gateway_task = gateway(state).and_then(|gateway| without_task(state, gateway, now));
     let all = evidence.routes.iter().map(|(service, errors)| {
         let finding = errors.first().map(|error| {
             let text = format!("service {service}: {error}");
             Finding::warning("gateway-route", text, Advice::run("skep gateway ls"))
         });
-        Condition::working(service, now).with_findings(finding, now)
+        let no_backend = || without_task(state, state.service_named(service)?, now);
+        let condition = match no_gateway_task.clone().or_else(no_backend) {
+            Some(cause) if finding.is_none() => Condition {
+                object: service.clone(),
+                ..cause
+            },
+            _ => Condition::working(service, now),
+        };
+        condition.with_findings(finding, now)
     });
     all.collect()
 }

@@ -9,12 +9,12 @@ use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use super::evidence::Evidence;
-use super::{cron, nodes, services};
+use super::{backends, nodes};
 use crate::floating_ip::format_ip;
 use crate::network::encryption::is_encrypted;
 use crate::network::policy;
-use crate::state::{ClusterState, node_name, serving};
-use crate::swarm_summary::{ServiceTasks, members};
+use crate::state::{ClusterState, node_name};
+use crate::swarm_summary::members;
 
 /// The nodes have this long to agree on a holder after a floating IP or its owners have changed.
 const CLAIM_PERIOD: Nanos = 10 * SECOND;
@@ -79,15 +79,7 @@ pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Conditi
         .values()
         .filter(|service| !service.ports.is_empty())
     {
-        // A port without a task is in the condition of its service.
-        let without_task = serving(state, &service.id).next().is_none().then(|| {
-            let service_tasks = ServiceTasks::from_state(state, service);
-            let condition = match &service.cron {
-                Some(status) => cron::condition(state, &service_tasks, status, now),
-                None => services::condition(state, &service_tasks, now),
-            };
-            condition.reported(Reporting::ByCause)
-        });
+        let without_task = backends::without_task(state, service, now);
         all.extend(service.ports.iter().map(|port| {
             let protocol = port.protocol().as_str();
             let object = format!("{}:{}/{protocol}", service.spec.name, port.published_port);

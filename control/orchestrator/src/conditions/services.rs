@@ -7,7 +7,7 @@ use skep_model::*;
 
 use super::evidence::Evidence;
 use super::nodes::is_down;
-use super::slots::{START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots};
+use super::slots::{START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots, stays_complete};
 use crate::constraint::allows_node;
 use crate::health_check_errors::without_output;
 use crate::state::{ClusterState, has_ended, node_name, should_run};
@@ -31,13 +31,14 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         Finding::warning("service", text, log_advice(name))
     });
     let condition = if !service_tasks.is_long_running() {
-        let problem =
-            job_waits_for_data(state, service_tasks).or_else(|| job_is_stuck(state, name, &slots, now));
+        let problem = job_waits_for_data(state, service_tasks)
+            .or_else(|| job_is_stuck(state, name, &slots, now))
+            .or_else(|| job_no_longer_serves(service_tasks));
         confirm(state, name, &slots, now).with_findings(problem.or(crash), now)
     } else if service_tasks.status.running_tasks < service_tasks.expected_tasks() {
         Condition::starting(name).with_findings(lacks_tasks(state, service_tasks, &slots, now), now)
     } else {
-        let problem = crash.or_else(|| is_not_restarted(state, service_tasks.service, &slots, now));
+        let problem = crash.or_else(|| is_not_restarted(state, service_tasks, &slots, now));
         confirm(state, name, &slots, now).with_findings(problem, now)
     };
     Condition {
@@ -87,20 +88,22 @@ fn lacks_tasks(
     let running = service_tasks.status.running_tasks;
     let expected = service_tasks.expected_tasks();
     let text = format!("service {name} runs {running} of {expected} tasks: {reason}");
+    let has_failed = |task: &Task| !task.status.err.is_empty() || stays_complete(task);
     Some(match obstacle {
-        Some(task) if running == 0 && !task.status.err.is_empty() => Finding::error("service", text, advice),
+        Some(task) if running == 0 && has_failed(task) => Finding::error("service", text, advice),
         _ => Finding::warning("service", text, advice),
     })
 }
 
-/// Reports a failed task of a global service that its restart policy does not replace. The service's counts
+/// Reports an ended task of a global service that its restart policy does not replace. The service's counts
 /// do not show it, because the node no longer counts as needing a task.
 fn is_not_restarted(
     state: &ClusterState,
-    service: &Service,
+    service_tasks: &ServiceTasks,
     slots: &[Slot],
     now: Timestamp,
 ) -> Option<Finding> {
+    let service = service_tasks.service;
     if !matches!(service.spec.mode, Some(ServiceMode::Global(_))) {
         return None;
     }
@@ -109,7 +112,7 @@ fn is_not_restarted(
     ended.find_map(|task| {
         let node = state.nodes.get(&task.node_id)?;
         let is_missing = task.failed_at.is_some()
-            && task.status.state() != TaskState::Complete
+            && (task.status.state() != TaskState::Complete || service_tasks.is_server())
             && node.state() == NodeState::Ready
             && node.spec.availability() == Availability::Active
             && allows_node(&service.spec.task, node);
@@ -132,6 +135,21 @@ pub fn job_is_stuck(state: &ClusterState, name: &str, slots: &[Slot], now: Times
     let what = if has_ended(task) { "failed" } else { "waits" };
     let text = format!("job {name} {what}: {}", cause(task));
     Some(Finding::warning("service", text, advice(name, Some(task))))
+}
+
+/// Reports a job that has completed, although it publishes a port or has a route.
+fn job_no_longer_serves(service_tasks: &ServiceTasks) -> Option<Finding> {
+    let (spec, status) = (&service_tasks.service.spec, service_tasks.status);
+    let is_complete = match &spec.mode {
+        Some(ServiceMode::ReplicatedJob(job)) => status.completed_tasks >= job.total_completions,
+        _ => status.desired_tasks == 0,
+    };
+    (is_complete && status.completed_tasks > 0 && service_tasks.is_server()).then(|| {
+        let name = &spec.name;
+        let text = format!("job {name} has completed, so no task serves its ports or routes");
+        let advice = Advice::new("remove the job", format!("docker service rm {name}"));
+        Finding::warning("service", text, advice.giving_up("its logs"))
+    })
 }
 
 pub fn job_waits_for_data(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {

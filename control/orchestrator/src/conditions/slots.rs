@@ -16,8 +16,12 @@ pub const START_PERIOD: Nanos = 5 * 60 * SECOND;
 /// A slot has stopped crashing when its task has run for this long.
 const STABLE_PERIOD: Nanos = 30 * SECOND;
 
-/// The tasks of one slot, oldest first.
-pub struct Slot<'a>(Vec<&'a Task>);
+pub struct Slot<'a> {
+    /// Oldest first.
+    tasks: Vec<&'a Task>,
+    /// See [`ServiceTasks::is_server`].
+    is_server: bool,
+}
 
 /// Returns the service's slots. For a job, only the tasks of its newest run count.
 pub fn slots<'a>(service_tasks: &ServiceTasks<'a>) -> Vec<Slot<'a>> {
@@ -29,12 +33,16 @@ pub fn slots<'a>(service_tasks: &ServiceTasks<'a>) -> Vec<Slot<'a>> {
     for task in tasks {
         slots.entry(slot_key_of(task)).or_default().push(task);
     }
-    slots.into_values().map(Slot).collect()
+    let is_server = service_tasks.is_server();
+    slots
+        .into_values()
+        .map(|tasks| Slot { tasks, is_server })
+        .collect()
 }
 
 impl<'a> Slot<'a> {
     fn newest(&self, matches: impl Fn(&Task) -> bool) -> Option<&'a Task> {
-        self.0.iter().rev().copied().find(|task| matches(task))
+        self.tasks.iter().rev().copied().find(|task| matches(task))
     }
 
     /// The task that runs or is about to run.
@@ -48,19 +56,15 @@ impl<'a> Slot<'a> {
 
     /// Whether the slot needs no further task, because it has one that runs or has done its work.
     pub fn is_satisfied(&self) -> bool {
-        let is_done = |task: &Task| {
-            let restart = task.spec.restart.as_ref().map(RestartPolicy::condition);
-            let is_one_shot = restart.is_some_and(|restart| restart != RestartCondition::Any);
-            is_completed(task) || is_one_shot && task.status.state() == TaskState::Complete
-        };
-        self.running().is_some() || self.0.last().is_some_and(|task| is_done(task))
+        let is_done = |task: &Task| is_completed(task) || !self.is_server && stays_complete(task);
+        self.running().is_some() || self.tasks.last().is_some_and(|task| is_done(task))
     }
 
     /// The task whose error or exit shows that the slot is not just starting.
     pub fn obstacle(&self, state: &ClusterState, now: Timestamp) -> Option<&'a Task> {
         let Some(live) = self.live() else {
             let ends = [TaskState::Failed, TaskState::Rejected, TaskState::Complete];
-            let last = self.0.last().copied();
+            let last = self.tasks.last().copied();
             return last.filter(|task| ends.contains(&task.status.state()));
         };
         if !live.status.err.is_empty() && !self.waits_normally(state, live, now) {
@@ -118,8 +122,22 @@ pub fn cause(task: &Task) -> &str {
     }
 }
 
+/// Whether the task of a long-running service has exited with code 0, and its restart condition leaves it so.
+pub fn stays_complete(task: &Task) -> bool {
+    let restart = task.spec.restart.as_ref().map(RestartPolicy::condition);
+    task.job_iteration.is_none()
+        && task.status.state() == TaskState::Complete
+        && restart.is_some_and(|restart| restart != RestartCondition::Any)
+}
+
 /// The log explains a task that has run. The list of tasks explains one that has not.
 pub fn advice(service: &str, task: Option<&Task>) -> Advice {
+    if task.is_some_and(stays_complete) {
+        return Advice::new(
+            "restart its tasks after every exit",
+            format!("docker service update --detach --restart-condition any {service}"),
+        );
+    }
     match task.map(|task| task.status.state()) {
         Some(TaskState::Failed | TaskState::Complete) => log_advice(service),
         _ => Advice::run(format!("docker service ps --no-trunc {service}")),

@@ -3,6 +3,7 @@
 
 mod floating_ips;
 mod missing_evidence;
+mod no_task;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

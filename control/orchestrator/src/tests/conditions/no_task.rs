@@ -1,0 +1,68 @@
+//! Tests services, ports, routes and runs that have no task, although no task has failed.
+
+use super::Swarm;
+use crate::conditions::issues;
+
+impl Swarm {
+    pub(super) fn commands(&self) -> Vec<String> {
+        let all = issues(&self.conditions()).into_iter();
+        all.map(|issue| issue.finding.advice.command).collect()
+    }
+}
+
+#[test]
+fn a_server_that_exits_with_code_0_is_reported_until_it_is_restarted() {
+    for (mode, task) in [("--replicas 1", "web.1"), ("--global", "web.n1")] {
+        for (exposure, kind) in [
+            ("--publish 8080:80", "published-port"),
+            ("--label traefik.enable=true", "route"),
+        ] {
+            let mut swarm = Swarm::new();
+            swarm.evidence.routes = [("web".to_string(), Vec::new())].into();
+            swarm.run(&format!(
+                "service create web {mode} {exposure} --restart on-failure;settle"
+            ));
+            assert_eq!(swarm.states(kind), ["working"], "{mode} {exposure}");
+            swarm.run(&format!("task {task} complete;settle"));
+            assert_eq!(swarm.states(kind), ["failing"], "{mode} {exposure}");
+            assert_eq!(
+                swarm.commands(),
+                ["docker service update --detach --restart-condition any web"]
+            );
+            swarm.run("service update web --restart any;settle;advance 10;settle");
+            assert_eq!(swarm.states(kind), ["working"], "{mode} {exposure}");
+        }
+    }
+}
+
+#[test]
+fn what_has_completed_is_reported_only_if_it_publishes_a_port() {
+    for (mode, task) in [
+        ("--replicas 1", "once.1"),
+        ("--global", "once.n1"),
+        ("--job 1", "once.0"),
+        ("--global-job", "once.n1"),
+    ] {
+        for (port, count) in [("", 0), ("--publish 8080:80", 1)] {
+            let mut swarm = Swarm::new();
+            swarm.run(&format!(
+                "service create once {mode} {port} --restart none;settle"
+            ));
+            swarm.run(&format!("task {task} complete;settle"));
+            assert_eq!(swarm.texts().len(), count, "{mode} {port}");
+            assert_eq!(
+                swarm.states("published-port"),
+                ["failing"].repeat(count),
+                "{mode}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_server_with_zero_replicas_is_quiet() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 0 --publish 8080:80;settle;advance 1000");
+    assert_eq!(swarm.states("published-port"), ["working"]);
+    assert_eq!(swarm.texts(), [""; 0]);
+}
