@@ -92,6 +92,9 @@ pub fn allows_node(spec: &TaskSpec, node: &Node) -> bool {
     first_unmet(spec.constraints(), node).is_none()
 }
 
+/// Says why a global service or job has no task.
+pub const NO_NODE: &str = "no node meets its constraints";
+
 /// Returns the first constraint that the node does not meet, and the value that the node has for that
 /// constraint's key.
 pub fn first_unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {

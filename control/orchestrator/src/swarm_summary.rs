@@ -81,16 +81,25 @@ impl<'a> ServiceTasks<'a> {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
 
+    /// Whether the service or job has one task on each node that qualifies.
+    pub fn is_global(&self) -> bool {
+        matches!(
+            self.service.spec.mode,
+            Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+        )
+    }
+
     /// Whether the service publishes a port or has a route, so that clients need a running task.
     pub fn is_server(&self) -> bool {
         !self.service.ports.is_empty() || is_exposed(&self.service.spec.labels, false)
     }
 
     /// The number of tasks that should run now. A slot does not count if its task has completed and the
-    /// restart policy does not restart it, unless the service is a server.
+    /// restart policy does not restart it, unless the service is a server. A global server needs at least one
+    /// task.
     pub fn expected_tasks(&self) -> u64 {
         if self.is_server() {
-            return self.status.desired_tasks;
+            return self.status.desired_tasks.max(u64::from(self.is_global()));
         }
         let policy = self.service.spec.task.restart.as_ref();
         if policy.is_none_or(|policy| policy.condition() == RestartCondition::Any) {

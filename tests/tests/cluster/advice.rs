@@ -19,6 +19,7 @@ fn printed_advice_ends_each_fault(_: &()) -> Result<()> {
     failing_cron_job(cluster.node(1))?;
     crash_loop(cluster.node(1))?;
     stopped_server(cluster.node(1))?;
+    no_matching_node(cluster.node(1))?;
     paused_update(&cluster)?;
     floating_ip_without_holder(cluster.node(1))?;
     lost_manager(&cluster)
@@ -88,6 +89,24 @@ fn stopped_server(node: &Node) -> Result<()> {
     check_fault(node, "service term runs 0 of 1 tasks", Repair::Advice)?;
     swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;
     node.docker_ok(&["service", "rm", "term"]).map(drop)
+}
+
+/// Creates a service with the options. Its status must mention `text` until the service is removed.
+fn check_until_removed(node: &Node, options: &str, text: &str) -> Result<()> {
+    let create = format!("service create --detach --name=idle {options} skep-test");
+    node.docker_ok(&Vec::from_iter(create.split(' ')))?;
+    let remove = || node.docker_ok(&["service", "rm", "idle"]).map(drop);
+    check_fault(node, text, Repair::AdviceThen(&remove))
+}
+
+fn no_matching_node(node: &Node) -> Result<()> {
+    for (options, text) in [
+        ("--mode=global --publish=8082:80", "service idle has no task"),
+        ("--mode=global-job", "job idle waits"),
+    ] {
+        check_until_removed(node, &format!("{options} --constraint=node.labels.x==y"), text)?;
+    }
+    Ok(())
 }
 
 fn paused_update(cluster: &Cluster) -> Result<()> {

@@ -8,10 +8,10 @@ use skep_model::*;
 use super::evidence::Evidence;
 use super::nodes::is_down;
 use super::slots::{START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots, stays_complete};
-use crate::constraint::allows_node;
+use crate::constraint::{NO_NODE, allows_node};
 use crate::health_check_errors::without_output;
 use crate::state::{ClusterState, has_ended, node_name, should_run};
-use crate::swarm_summary::ServiceTasks;
+use crate::swarm_summary::{ServiceTasks, members};
 use crate::volume::replication::failover::recovery_advice;
 use crate::volume_data::records::placement::DataPlacement;
 
@@ -33,6 +33,7 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
     let condition = if !service_tasks.is_long_running() {
         let problem = job_waits_for_data(state, service_tasks)
             .or_else(|| job_is_stuck(state, name, &slots, now))
+            .or_else(|| job_has_no_node(state, service_tasks))
             .or_else(|| job_no_longer_serves(service_tasks));
         confirm(state, name, &slots, now).with_findings(problem.or(crash), now)
     } else if service_tasks.status.running_tasks < service_tasks.expected_tasks() {
@@ -67,8 +68,17 @@ fn lacks_tasks(
 ) -> Option<Finding> {
     let service = service_tasks.service;
     let name = &service.spec.name;
+    let is_global = service_tasks.is_global();
+    if is_global && service_tasks.status.desired_tasks == 0 {
+        if let Some(reason) = why_no_node(state, service) {
+            let text = format!("service {name} has no task for its ports or routes: {reason}");
+            return Some(Finding::error("service", text, node_advice(name)));
+        }
+        if let Some(finding) = is_not_restarted(state, service_tasks, slots, now) {
+            return Some(finding);
+        }
+    }
     // The slot of a global service needs no task after its node has stopped qualifying.
-    let is_global = matches!(service.spec.mode, Some(ServiceMode::Global(_)));
     let is_open = |slot: &&Slot| !slot.is_satisfied() && (!is_global || slot.live().is_some());
     let open = || slots.iter().filter(is_open);
     let obstacles = open().filter_map(|slot| slot.obstacle(state, now));
@@ -104,7 +114,7 @@ fn is_not_restarted(
     now: Timestamp,
 ) -> Option<Finding> {
     let service = service_tasks.service;
-    if !matches!(service.spec.mode, Some(ServiceMode::Global(_))) {
+    if !service_tasks.is_global() {
         return None;
     }
     let vacant = slots.iter().filter(|slot| slot.live().is_none());
@@ -135,6 +145,36 @@ pub fn job_is_stuck(state: &ClusterState, name: &str, slots: &[Slot], now: Times
     let what = if has_ended(task) { "failed" } else { "waits" };
     let text = format!("job {name} {what}: {}", cause(task));
     Some(Finding::warning("service", text, advice(name, Some(task))))
+}
+
+/// Says why no node can take a task of a global service or job. Returns `None` if one can.
+fn why_no_node(state: &ClusterState, service: &Service) -> Option<&'static str> {
+    let allowed = || members(state).filter(|node| allows_node(&service.spec.task, node));
+    let is_available =
+        |node: &Node| node.state() != NodeState::Down && node.spec.availability() == Availability::Active;
+    match allowed().next() {
+        None => Some(NO_NODE),
+        Some(_) if allowed().any(is_available) => None,
+        Some(_) => Some("all nodes that it may run on are down, drained or paused"),
+    }
+}
+
+pub fn node_advice(service: &str) -> Advice {
+    Advice::new(
+        "change its constraints, or label, start or activate a node",
+        format!("skep explain {service}"),
+    )
+}
+
+/// Reports a global job whose newest run has neither completed on a node, nor can start on one.
+pub fn job_has_no_node(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
+    let status = service_tasks.status;
+    if !service_tasks.is_global() || status.desired_tasks + status.completed_tasks > 0 {
+        return None;
+    }
+    let name = &service_tasks.service.spec.name;
+    let text = format!("job {name} waits: {}", why_no_node(state, service_tasks.service)?);
+    Some(Finding::warning("service", text, node_advice(name)))
 }
 
 /// Reports a job that has completed, although it publishes a port or has a route.

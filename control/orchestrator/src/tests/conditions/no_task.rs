@@ -66,3 +66,36 @@ fn a_server_with_zero_replicas_is_quiet() {
     assert_eq!(swarm.states("published-port"), ["working"]);
     assert_eq!(swarm.texts(), [""; 0]);
 }
+
+#[test]
+fn a_global_service_without_a_node_is_reported_only_if_it_is_a_server_or_a_job() {
+    for (options, expected) in [
+        ("--global", ""),
+        (
+            "--global --publish 8080:80",
+            "service gpu has no task for its ports or routes: no node meets its constraints",
+        ),
+        ("--global-job", "job gpu waits: no node meets its constraints"),
+    ] {
+        let mut swarm = Swarm::new();
+        swarm.run(&format!(
+            "service create gpu {options} --constraint node.labels.gpu==yes;settle"
+        ));
+        assert_eq!(swarm.texts().concat(), expected);
+        assert!(!swarm.states("published-port").contains(&"working"));
+        swarm.run("node label n1 gpu=yes");
+        assert_eq!(swarm.texts(), [""; 0], "{options}");
+        swarm.run("settle");
+        assert_eq!(swarm.states("service"), ["working"], "{options}");
+    }
+}
+
+#[test]
+fn a_global_server_is_reported_when_its_last_node_is_drained() {
+    let mut swarm = Swarm::new();
+    swarm.run("node add n2;service create web --global --publish 8080:80;settle;node drain n1;settle");
+    assert_eq!(swarm.texts(), [""; 0]);
+    swarm.run("node drain n2;settle");
+    assert_eq!(swarm.states("published-port"), ["failing"]);
+    assert_eq!(swarm.commands(), ["skep explain web"]);
+}
