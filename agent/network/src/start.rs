@@ -413,6 +413,7 @@ impl Startup {
             desired: self.desired.clone(),
             alive: probes.probe.alive.clone(),
             silent: probes.probe.silent.clone(),
+            unreachable: probes.probe.unreachable.clone(),
             withdrawn: probes.probe.withdrawn.clone(),
             tunnel: tunnel.state.clone(),
             locals: self.driver.connected_endpoints(),

@@ -44,11 +44,14 @@ pub const MARK_GONE: u32 = 1;
 /// A node's status in the map `NODE_LIVENESS`: the node's agent is down, but its kernel still forwards.
 /// Existing flows continue, and new flows prefer other nodes.
 pub const MARK_SILENT: u32 = 2;
+/// A node's status in the map `NODE_LIVENESS`: this node does not reach the node, but no vote has found it
+/// dead. It gets only the packets that no other node can handle, and its flows are not reset.
+pub const MARK_UNREACHABLE: u32 = 3;
 /// How long a node counts as recovering after it or its agent was down, in seconds. Flows that opened during
 /// the outage went to other nodes, and those nodes may not have announced them yet.
 ///
 /// While a node recovers, its value in `NODE_LIVENESS` is the end of this period, in seconds of
-/// CLOCK_MONOTONIC. Such a value is always above [`MARK_SILENT`].
+/// CLOCK_MONOTONIC. Such a value is always above [`MARK_UNREACHABLE`].
 pub const RECOVERY_TIME_S: u32 = SETTLE_TIME_S;
 
 /// The node's configuration. The loader writes it into the programs' read-only data.

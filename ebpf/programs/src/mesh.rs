@@ -55,12 +55,17 @@ pub fn enter<N: Node>(node: &mut N) {
         if health != Health::Up {
             node.state().unsettled = true;
         }
+        if health == Health::Unreachable {
+            // The search returns to this node if the row has no other.
+            node.state().action = Action::Miss;
+            continue;
+        }
         let is_avoided = (task.draining || health == Health::Silent) && node.packet() == Packet::Syn;
         node.state().target = task.node;
         node.state().action = if is_avoided { Action::Miss } else { Action::Forward };
         return;
     }
-    // All nodes in the flow's row are dead. A search of the other nodes may still find the flow.
+    // All nodes in the flow's row are dead or unreachable. A search may still find the flow.
     node.state().action = Action::Miss;
 }
 
@@ -174,7 +179,7 @@ fn redirect_to_first<N: Node>(node: &mut N) -> bool {
     for column in 0..COLUMNS {
         match task_in(node, column) {
             Some(task) if task.node != node.index() => {
-                if redirect(node, task.node) {
+                if node.health(task.node).responds() && redirect(node, task.node) {
                     return true;
                 }
             }

@@ -9,6 +9,7 @@ mod leases;
 mod minority;
 mod recovery;
 mod sim;
+mod unreachable;
 
 /// The seeds for a test. `SKEP_SEEDS` overrides their number, and `SKEP_SEED` sets the first seed.
 fn seeds(count: u64) -> impl Iterator<Item = u64> {

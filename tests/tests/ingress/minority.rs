@@ -3,20 +3,25 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use skep_tests::suite::{Test, slow};
-use skep_tests::until;
+use skep_tests::{client, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::{ADDRESS, Fixture, entry};
 
-pub const TESTS: &[Test<Fixture>] = &[slow(
-    "minority_takes_only_unanswered_addresses",
-    minority_takes_only_unanswered_addresses,
-)];
+pub const TESTS: &[Test<Fixture>] = &[
+    slow(
+        "minority_takes_only_unanswered_addresses",
+        minority_takes_only_unanswered_addresses,
+    ),
+    slow("last_node_serves_all_requests", last_node_serves_all_requests).destructive(),
+];
 
 const ADDRESSES: [(&str, u8); 2] = [("192.168.50.140", 24), ("2001:db8:50::140", 64)];
 const NO_MAJORITY: &str = "taken without a majority";
+/// The port of a service with a task on every node.
+const PORT: u16 = 8140;
 /// Longer than the wait of both owners.
 const WAIT: Duration = Duration::from_secs(7);
 
@@ -32,7 +37,9 @@ fn minority_takes_only_unanswered_addresses(fixture: &Fixture) -> Result<()> {
         fixture.move_address(address, fixture.node(4))?;
     }
     isolated_node_waits(fixture)?;
+    fixture.create("everywhere", 5, PORT, &["--replicas-max-per-node", "1"])?;
     survivor_takes_over(fixture)?;
+    fixture.remove(&["everywhere"])?;
     for (address, _) in ADDRESSES {
         fixture.leader()?.skep(&["floating-ip", "rm", address])?;
     }
@@ -79,7 +86,44 @@ fn survivor_takes_over(fixture: &Fixture) -> Result<()> {
         let ping = ["busybox", "ping", "-c", "1", "-W", "1", ipv4];
         fixture.cluster.client.exec(&ping)?.ok().map(Some)
     })?;
+    let replies = fixture
+        .cluster
+        .client
+        .get(&format!("http://{ipv4}:{PORT}/"), 100)?;
+    client::count_by_host(&replies)?;
     let without_option = entry(fixture.node(4), ADDRESS)?;
     ensure!(without_option.active_node.is_none(), "{without_option:?}");
     fixture.revive()
+}
+
+/// Every node runs a task, and all nodes but one die at once, so that no vote marks them as dead.
+fn last_node_serves_all_requests(fixture: &Fixture) -> Result<()> {
+    let (address, port) = ("192.168.50.141", 8141);
+    let last = fixture.node(1);
+    last.skep(&["floating-ip", "add", &format!("{address}/24"), "--allow-minority"])?;
+    last.docker_ok(&["network", "create", "-d", "overlay", "spread"])?;
+    let options = ["--network", "spread", "--replicas-max-per-node", "1"];
+    let tasks = fixture.create("spread", 5, port, &options)?;
+    let own = tasks
+        .iter()
+        .find(|task| task.node == 1)
+        .context("no task on node1")?;
+    fixture.move_address(address, last)?;
+    fixture.cluster.kill_now(&[2, 3, 4, 5])?;
+    until("an active node without a majority", DEFAULT_TIMEOUT, || {
+        Ok((entry(last, address)?.reason.as_deref() == Some(NO_MAJORITY)).then_some(()))
+    })?;
+    until("a name with only the local task", DEFAULT_TIMEOUT, || {
+        Ok((swarm::resolve(last, &own.name, "tasks.spread")?.len() == 1).then_some(()))
+    })?;
+    fixture.wait_for_response(address, port)?;
+    for host in [address.to_string(), last.address().to_string()] {
+        let replies = fixture
+            .cluster
+            .client
+            .get(&format!("http://{host}:{port}/"), 100)?;
+        client::count_by_host(&replies).with_context(|| format!("through {host}"))?;
+    }
+    swarm::responding_hosts(last, &own.name, "http://spread/", 20)?;
+    Ok(())
 }

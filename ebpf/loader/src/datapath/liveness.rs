@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use skep_ebpf_common::{ActiveNodeValue, Address, MARK_GONE, MARK_SILENT, RECOVERY_TIME_S, maps};
+use skep_ebpf_common::{
+    ActiveNodeValue, Address, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, RECOVERY_TIME_S, maps,
+};
 
 use super::{Datapath, DatapathError};
 use crate::core::map_contents::address;
@@ -61,13 +63,26 @@ impl Liveness {
         Ok(self.marks.insert(node, MARK_SILENT)?)
     }
 
-    /// Returns the nodes that are marked as dead, or as running without their agent.
+    /// Marks a node that this node does not reach. It gets packets only as a last resort.
+    ///
+    /// # Errors
+    /// When the map cannot be written.
+    pub fn mark_unreachable(&mut self, node: u32) -> Result<(), DatapathError> {
+        Ok(self.marks.insert(node, MARK_UNREACHABLE)?)
+    }
+
+    /// Returns the nodes that are marked as dead, as unreachable, or as running without their agent.
     ///
     /// # Errors
     /// When the map cannot be read.
     pub fn marked(&self) -> Result<BTreeSet<u32>, DatapathError> {
         let nodes = self.marks.keys()?.into_iter();
-        let is_marked = |node: &u32| matches!(self.marks.get(node), Ok(Some(MARK_GONE | MARK_SILENT)));
+        let is_marked = |node: &u32| {
+            matches!(
+                self.marks.get(node),
+                Ok(Some(MARK_GONE | MARK_SILENT | MARK_UNREACHABLE))
+            )
+        };
         Ok(nodes.filter(is_marked).collect())
     }
 

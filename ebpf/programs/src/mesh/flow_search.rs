@@ -24,8 +24,8 @@ pub mod phase {
     pub const OTHER_HISTORY: u8 = 5;
     /// The flow is new. The first node of the row that can accept the flow opens it.
     pub const OPEN: u8 = 6;
-    /// Like `OPEN`, but tries the nodes whose agent is down. Their tasks are probably running, but nobody
-    /// would report it if one of them failed.
+    /// Like `OPEN`, but tries the nodes that are unreachable or whose agent is down. Their tasks may be
+    /// running, but nobody would report it if one of them failed.
     pub const OPEN_SILENT: u8 = 7;
     /// No node of the row accepted the flow. The row's first node now chooses a task from its own task list,
     /// which may be newer than the entry node's.
@@ -71,6 +71,7 @@ pub fn step<N: History>(node: &mut N) {
             }
         }
         phase::OPEN..=phase::DELEGATE if node.packet() != Packet::Other => step_open(node),
+        phase::OPEN => step_unreachable(node),
         _ => node.state().action = Action::Refuse,
     }
 }
@@ -92,7 +93,7 @@ fn step_lookup<N: History>(node: &mut N) -> Option<()> {
         node.rank(version, other).then_some(())?;
         node.ranked_node(column)
     };
-    if target == node.index() || !node.is_member(target) || node.health(target) == Health::Gone {
+    if target == node.index() || !node.is_member(target) || !node.health(target).responds() {
         return Some(());
     }
     if matches!(cursor.phase, phase::HISTORY | phase::OTHER_HISTORY) {
@@ -153,10 +154,25 @@ fn step_open<N: History>(node: &mut N) {
     }
     let is_eligible = match node.health(task.node) {
         Health::Up | Health::Recovering => phase != phase::OPEN_SILENT,
-        Health::Silent => phase != phase::OPEN,
+        Health::Silent | Health::Unreachable => phase != phase::OPEN,
         Health::Gone => false,
     };
     if is_eligible {
+        node.state().target = task.node;
+        node.state().action = Action::Forward;
+    }
+}
+
+/// Looks for an existing flow on the row's unreachable nodes. They come last, because the packet may not
+/// return from them.
+#[inline(always)]
+fn step_unreachable<N: History>(node: &mut N) {
+    let column = next_column(node);
+    let Some(task) = task_in(node, column) else {
+        node.state().action = Action::Refuse;
+        return;
+    };
+    if node.health(task.node) == Health::Unreachable {
         node.state().target = task.node;
         node.state().action = Action::Forward;
     }

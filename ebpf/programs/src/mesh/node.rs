@@ -1,7 +1,7 @@
 //! The inputs and the state of the task selection for one packet.
 
 use skep_ebpf_common::rendezvous_hash::{Candidate, column_of};
-use skep_ebpf_common::{Cursor, MARK_GONE, MARK_SILENT, RouteValue, Row};
+use skep_ebpf_common::{Cursor, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, RouteValue, Row};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Packet {
@@ -20,6 +20,8 @@ pub enum Health {
     Recovering,
     /// The node's agent is down, but its kernel still forwards.
     Silent,
+    /// The node is probably dead, but a firewall may drop only the probes.
+    Unreachable,
     Gone,
 }
 
@@ -30,9 +32,16 @@ impl Health {
         match mark {
             MARK_GONE => Self::Gone,
             MARK_SILENT => Self::Silent,
+            MARK_UNREACHABLE => Self::Unreachable,
             recovered_s if now_s < recovered_s => Self::Recovering,
             _ => Self::Up,
         }
+    }
+
+    /// Whether the node can be expected to return a packet of a flow that it does not have.
+    #[inline(always)]
+    pub const fn responds(self) -> bool {
+        !matches!(self, Self::Unreachable | Self::Gone)
     }
 }
 

@@ -92,6 +92,49 @@ fn the_nodes_own_sockets_reach_published_ports() {
 }
 
 #[test]
+fn unreachable_node_is_the_last_resort_and_keeps_its_connections() {
+    let mut lab = mesh();
+    let task = &lab.containers[0].space;
+    let socket = task.run(|| UdpSocket::bind("0.0.0.0:90")).expect("bind");
+    socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+    let task = &lab.containers[1].space;
+    let listener = task.run(|| TcpListener::bind("0.0.0.0:90")).expect("listen");
+    for (protocol, tasks) in [
+        (Protocol::Tcp, &[(11, 2)][..]),
+        (Protocol::Udp, &[(10, 1), (11, 2)][..]),
+    ] {
+        lab.tables.published.push(PublishedEntry {
+            published_port: 9090,
+            target_port: 90,
+            protocol,
+            ..web(tasks)
+        });
+    }
+    lab.sync();
+    let mut liveness = lab.nodes[2].liveness();
+    let connect = || {
+        let stream = lab.client.run(|| TcpStream::connect((node_address(3), 9090)));
+        (stream.expect("connect"), listener.accept().expect("accept").0)
+    };
+    let older = connect();
+    liveness.mark_unreachable(2).expect("mark");
+    for (mut stream, mut served) in [older, connect()] {
+        stream.write_all(b"here").expect("send");
+        served.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+        served.read_exact(&mut [0; 4]).expect("data");
+    }
+    for _ in 0..20 {
+        let output = fetch(&lab.client, node_address(3), 8080).expect("published");
+        assert!(output.starts_with("task10"), "{output}");
+        let client = lab.client.run(|| UdpSocket::bind("0.0.0.0:0")).expect("bind");
+        client.send_to(b"new", (node_address(3), 9090)).expect("send");
+        socket
+            .recv(&mut [0; 3])
+            .expect("a datagram at the reachable task");
+    }
+}
+
+#[test]
 fn dead_node_is_skipped_and_flows_survive_agent_restart() {
     let mut lab = mesh();
     let listener = lab.containers[0]

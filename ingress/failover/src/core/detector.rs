@@ -9,7 +9,8 @@
 //! suspects to each other.
 //!
 //! The nodes that probe a peer are its *observers*. This node *marks* a peer as dead when a majority of the
-//! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too.
+//! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too. A
+//! peer that does not respond to this node, but is not marked, is *unreachable*.
 
 pub mod observers;
 mod peer;

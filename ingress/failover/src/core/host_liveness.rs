@@ -55,7 +55,8 @@ impl Hosts {
         replies.up_until = replies.up_until.max(now + INITIAL_TTL);
     }
 
-    fn is_up(&self, peer: u32, now: Duration) -> bool {
+    /// Whether the peer's host has replied recently.
+    pub fn is_up(&self, peer: u32, now: Duration) -> bool {
         self.replies
             .get(&peer)
             .is_some_and(|replies| now < replies.up_until)

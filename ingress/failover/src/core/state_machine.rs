@@ -340,6 +340,11 @@ impl Node {
         self.detector.quiet(now)
     }
 
+    /// The peers that this node does not reach, but has not marked as dead.
+    pub fn unreachable(&self, now: Duration) -> BTreeSet<u32> {
+        self.detector.unreachable(now)
+    }
+
     /// Returns the peers with a broken path, by node index, each with the direction in which packets are
     /// lost.
     pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {

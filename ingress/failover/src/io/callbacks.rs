@@ -12,6 +12,10 @@ pub trait Sink: Send + 'static {
     /// A peer is marked as dead, but only its agent is down. Its kernel still forwards packets.
     fn silent(&mut self, node: u32);
 
+    /// Neither a peer nor its host responds to this node, but the peer is not marked as dead. A call of
+    /// [`Sink::mark`] or [`Sink::silent`] ends this state.
+    fn unreachable(&mut self, _node: u32) {}
+
     /// Reports an address's holder, on every change and renewal. `own_until_ns` is the end of this node's
     /// lease (CLOCK_MONOTONIC), if it is the holder.
     fn lease(&mut self, index: u32, status: &LeaseStatus, own_until_ns: Option<u64>);

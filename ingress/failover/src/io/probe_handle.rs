@@ -47,6 +47,8 @@ pub struct Probe {
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     /// The peers that are marked as dead but whose kernel still responds. Only their agent is down.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
+    /// The peers that are not marked as dead, although neither they nor their kernels respond to this node.
+    pub unreachable: watch::Receiver<Arc<BTreeSet<u32>>>,
     /// The latest round-trip time of every peer that has responded. Updated at least every second.
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
     /// The status of each lease, by lease index.
@@ -115,6 +117,7 @@ pub fn start(
     let mut probe = Probe {
         alive: outputs.alive.subscribe(),
         silent: outputs.silent.subscribe(),
+        unreachable: outputs.unreachable.subscribe(),
         rtt: outputs.rtt.subscribe(),
         lease_statuses: outputs.lease_statuses.subscribe(),
         withdrawn: outputs.withdrawn.subscribe(),

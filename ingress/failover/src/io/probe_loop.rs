@@ -39,6 +39,7 @@ const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Outputs {
     pub alive: watch::Sender<Arc<BTreeMap<u32, bool>>>,
     pub silent: watch::Sender<Arc<BTreeSet<u32>>>,
+    pub unreachable: watch::Sender<Arc<BTreeSet<u32>>>,
     pub rtt: watch::Sender<Arc<BTreeMap<u32, Duration>>>,
     pub lease_statuses: watch::Sender<Arc<BTreeMap<u32, LeaseStatus>>>,
     pub withdrawn: watch::Sender<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
@@ -51,6 +52,8 @@ pub struct Prober {
     addresses: BTreeMap<u32, SocketAddr>,
     echo_socket: EchoSocket,
     hosts: Hosts,
+    /// The peers that were last reported to the sink as unreachable.
+    unreachable: BTreeSet<u32>,
     next_echo: Duration,
     /// Whether the last round sent echo packets.
     awaits_echoes: bool,
@@ -106,6 +109,7 @@ impl Prober {
             addresses: BTreeMap::new(),
             echo_socket,
             hosts: Hosts::default(),
+            unreachable: BTreeSet::new(),
             next_echo: now,
             awaits_echoes: false,
             has_undecided_peer: false,
@@ -260,6 +264,7 @@ impl Prober {
                 self.environment.0.mark(node, false);
             }
         }
+        self.update_unreachable();
         self.has_changes |= !events.is_empty();
         self.send(socket);
         if self.now >= self.next_rtt {
@@ -275,6 +280,23 @@ impl Prober {
             replace(&self.outputs.path_faults, path_faults);
             self.environment.0.tick();
         }
+    }
+
+    /// Reports the changes of the unreachable peers. A host that replies to echo packets is reachable.
+    fn update_unreachable(&mut self) {
+        let mut unreachable = self.node.unreachable(self.now);
+        unreachable.retain(|node| !self.hosts.is_up(*node, self.now));
+        for &node in unreachable.symmetric_difference(&self.unreachable) {
+            self.has_changes = true;
+            if unreachable.contains(&node) {
+                info!(node, "peer is unreachable");
+                self.environment.0.unreachable(node);
+            } else if self.node.alive().get(&node) != Some(&false) {
+                info!(node, "peer is no longer unreachable");
+                self.environment.0.mark(node, true);
+            }
+        }
+        self.unreachable = unreachable;
     }
 
     fn handle_event(&mut self, event: &Event) {
@@ -361,6 +383,7 @@ impl Prober {
         // reader mistakes such a peer for a dead host.
         replace(&self.outputs.silent, self.hosts.up().clone());
         replace(&self.outputs.alive, self.node.alive().clone());
+        replace(&self.outputs.unreachable, self.unreachable.clone());
         replace(&self.outputs.withdrawn, self.node.withdrawn());
         let statuses = self.node.lease_statuses();
         for (index, status) in &statuses {

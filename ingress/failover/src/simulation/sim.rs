@@ -253,6 +253,12 @@ impl Sim {
         machine.node.silences(machine.local(self.now))
     }
 
+    /// The peers to which the node `index` sends no new connections while it has an alternative.
+    pub fn avoided(&self, index: u32) -> BTreeSet<u32> {
+        let machine = &self.machines[&index];
+        &machine.node.unreachable(machine.local(self.now)) | &machine.marks
+    }
+
     pub fn note(&mut self, what: String) {
         self.log.push(format!("{:?}: {what}", self.now));
     }

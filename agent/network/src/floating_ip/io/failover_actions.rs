@@ -71,6 +71,12 @@ impl Sink for NodeSink {
         }
     }
 
+    fn unreachable(&mut self, node: u32) {
+        if let Err(error) = self.liveness.mark_unreachable(node) {
+            self.report_error(format!("node {node} not marked as unreachable: {error}"));
+        }
+    }
+
     fn lease(&mut self, index: u32, status: &LeaseStatus, own_until_ns: Option<u64>) {
         let local_floating_ips = self.local_floating_ips.borrow().clone();
         let Some(placement) = local_floating_ips.placements.get(&index) else {

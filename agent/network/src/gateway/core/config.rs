@@ -217,8 +217,11 @@ fn endpoints<'a>(effective: &'a [Cow<'_, EndpointAssignment>]) -> BTreeMap<(&'a 
 }
 
 fn host_backends(on_host: &HostNetworkBackends, health: &NodeHealth) -> Vec<Backend> {
-    let reachable = on_host.tasks.iter().filter(|task| {
-        health.is_alive(task.node_index) && !health.is_withdrawn(task.node_index, &task.task_id)
+    let tasks = on_host.tasks.iter();
+    let running = tasks.filter(|task| !health.is_withdrawn(task.node_index, &task.task_id));
+    let has_live_task = running.clone().any(|task| health.is_alive(task.node_index));
+    let reachable = running.filter(|task| {
+        health.is_alive(task.node_index) || (!has_live_task && health.silent.contains(&task.node_index))
     });
     let tasks = reachable.map(|task| Backend {
         task_id: task.task_id.to_string(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use skep_ebpf_loader::{PublishedEntry, PublishedTask, Tables, published};
+use skep_ebpf_loader::{COLUMNS, PublishedEntry, PublishedTask, Tables, published};
 use skep_model::{
     Address, Assignments, IngressMode, PortConfig, PublishMode, PublishedServiceAssignment, v4, v6,
 };
@@ -115,7 +115,23 @@ fn published_tasks(
             draining: task.draining,
         })
     });
-    tasks.collect()
+    let mut tasks: Vec<PublishedTask> = tasks.collect();
+    demote_lost_tasks(&mut tasks, inputs.health);
+    tasks.into()
+}
+
+/// Ranks the tasks of dead and unreachable nodes last, if those nodes could fill a whole row. The eBPF
+/// programs choose only within a flow's row, and would find no task in that one.
+fn demote_lost_tasks(tasks: &mut [PublishedTask], health: &NodeHealth) {
+    let is_lost = |task: &PublishedTask| !health.is_host_up(task.node);
+    let serving = tasks.iter().filter(|task| !task.draining);
+    let lost = serving.clone().filter(|task| is_lost(task));
+    let nodes: BTreeSet<u32> = lost.map(|task| task.node).collect();
+    if nodes.len() >= COLUMNS && !serving.clone().all(is_lost) {
+        for task in tasks {
+            task.draining |= is_lost(task);
+        }
+    }
 }
 
 /// The data plane's flags for the service's ports.
@@ -128,4 +144,33 @@ fn flags(service: &PublishedServiceAssignment) -> u32 {
         flags |= published::BY_CLIENT;
     }
     flags
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_tasks_rank_last_only_if_they_could_fill_a_row() {
+        let demoted = |nodes: &[u32], dead: &[u32], unreachable: &[u32]| -> Vec<u32> {
+            let mut health = NodeHealth {
+                alive: dead.iter().map(|node| (*node, false)).collect(),
+                ..NodeHealth::default()
+            };
+            health.add_unreachable(&unreachable.iter().copied().collect());
+            let task = |node: &u32| PublishedTask {
+                task_hash: u64::from(*node),
+                address: IpAddr::from([10, 0, 0, 1]),
+                node: *node,
+                draining: false,
+            };
+            let mut tasks: Vec<PublishedTask> = nodes.iter().map(task).collect();
+            demote_lost_tasks(&mut tasks, &health);
+            tasks.retain(|task| task.draining);
+            tasks.iter().map(|task| task.node).collect()
+        };
+        assert_eq!(demoted(&[1, 2, 3, 4, 5], &[2, 3], &[4, 5]), [2, 3, 4, 5]);
+        assert_eq!(demoted(&[1, 2, 3, 4, 5], &[2, 3], &[4]), [0_u32; 0]);
+        assert_eq!(demoted(&[2, 3, 4, 5], &[], &[2, 3, 4, 5]), [0_u32; 0]);
+    }
 }

@@ -2,8 +2,8 @@
 //!
 //! A *backend* is a task that runs, is not draining, and is on a live node. A task on this node must also be
 //! connected to its network. A service without backends falls back on its tasks on *silent* nodes: nodes
-//! whose agent is down but whose kernel still responds. If it has none of those either, its virtual IP leads
-//! to the starting tasks that DNS already has.
+//! whose agent is down or unreachable, but whose tasks may still run. If it has none of those either, its
+//! virtual IP leads to the starting tasks that DNS already has.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,14 +11,28 @@ pub struct NodeHealth {
     /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as
     /// alive.
     pub alive: BTreeMap<u32, bool>,
-    /// Nodes whose agent does not respond to probes, but whose kernel still does.
+    /// The nodes that are not alive, but whose tasks serve as a last resort. Either their kernel still
+    /// responds, or they are in `unreachable`.
     pub silent: BTreeSet<u32>,
+    /// Nodes that this node does not reach, but that no vote has found dead.
+    pub unreachable: BTreeSet<u32>,
     /// The hashes of the tasks that each node reports as ended, by node index. The assignments may still list
     /// these tasks.
     pub withdrawn: BTreeMap<u32, BTreeSet<u64>>,
 }
 
 impl NodeHealth {
+    pub fn add_unreachable(&mut self, nodes: &BTreeSet<u32>) {
+        self.alive.extend(nodes.iter().map(|node| (*node, false)));
+        self.silent.extend(nodes);
+        self.unreachable.extend(nodes);
+    }
+
+    /// Whether the node's kernel responds to this node.
+    pub fn is_host_up(&self, node: u32) -> bool {
+        self.is_alive(node) || (self.silent.contains(&node) && !self.unreachable.contains(&node))
+    }
+
     pub fn is_alive(&self, node: u32) -> bool {
         node == self.self_index || self.alive.get(&node).copied().unwrap_or(true)
     }

@@ -214,6 +214,8 @@ fn changed_nodes(old: &NodeHealth, new: &NodeHealth) -> BTreeSet<u32> {
         self_index: _,
         alive,
         silent,
+        // Only published ports tell these nodes from the other silent nodes.
+        unreachable: _,
         withdrawn,
     } = new;
     let mut nodes = &old.silent ^ silent;

@@ -40,6 +40,8 @@ pub struct Sources {
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     /// Nodes that are marked as dead, but whose kernel still responds.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
+    /// Nodes that are not marked as dead, but that this node does not reach.
+    pub unreachable: watch::Receiver<Arc<BTreeSet<u32>>>,
     /// Hashes of the tasks that each node reports as ended, by node index.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
     pub tunnel: watch::Receiver<tunnel::State>,

@@ -136,6 +136,7 @@ impl Steps for NetworkReconciler {
                 Ok(()) = sources.desired.changed() => {}
                 Ok(()) = sources.alive.changed() => {}
                 Ok(()) = sources.silent.changed() => {}
+                Ok(()) = sources.unreachable.changed() => {}
                 Ok(()) = sources.withdrawn.changed() => {}
                 Ok(()) = sources.tunnel.changed() => {}
                 Ok(()) = sources.locals.changed() => {}
@@ -173,7 +174,9 @@ impl Steps for NetworkReconciler {
             alive: sources.alive.borrow_and_update().as_ref().clone(),
             silent: sources.silent.borrow_and_update().as_ref().clone(),
             withdrawn: sources.withdrawn.borrow_and_update().as_ref().clone(),
+            ..NodeHealth::default()
         };
+        health.add_unreachable(&sources.unreachable.borrow_and_update());
         health
             .withdrawn
             .insert(health.self_index, desired.ended_tasks.as_ref().clone());

@@ -132,10 +132,10 @@ pub fn is_host_placeholder(address_be: u32) -> bool {
     address_be == mesh_address_be() || is_placeholder(address_be)
 }
 
-/// Whether the node is marked as dead, or as running without its agent.
+/// Whether the node is marked as dead, as unreachable, or as running without its agent.
 #[inline(always)]
 pub fn is_marked(node: u32) -> bool {
-    matches!(mark(node), MARK_GONE | MARK_SILENT)
+    matches!(mark(node), MARK_GONE | MARK_SILENT | MARK_UNREACHABLE)
 }
 
 /// The node's value in `NODE_LIVENESS`, or 0.

@@ -8,7 +8,7 @@ use aya_ebpf::helpers::bpf_get_prandom_u32;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
     Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_BYPASSED,
-    FLOW_VIP, FlowKey, MARK_GONE, MARK_SILENT, POLICY_OVERLAY, RST, SEEN,
+    FLOW_VIP, FlowKey, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, POLICY_OVERLAY, RST, SEEN,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -230,7 +230,7 @@ fn next_turn<A: Family>(packet: &PacketScratch<A>, network: &NetworkScratch<A>) 
     first
 }
 
-/// Selects the next backend. Skips dead nodes, and uses nodes whose agent is down only as a fallback.
+/// Selects the next backend. Skips dead nodes, and uses other marked nodes only as a fallback.
 /// Returns zero if no backend is found.
 #[inline(always)]
 fn pick<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, backends: u32) -> A {
@@ -249,7 +249,7 @@ fn pick<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, b
         if let Some(backend) = unsafe { BACKENDS.get(key) } {
             match mark(backend.node) {
                 MARK_GONE => {}
-                MARK_SILENT => packet.to.destination_be = A::of(&backend.address),
+                MARK_SILENT | MARK_UNREACHABLE => packet.to.destination_be = A::of(&backend.address),
                 _ => return A::of(&backend.address),
             }
         }

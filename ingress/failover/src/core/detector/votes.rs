@@ -106,6 +106,21 @@ impl FailureDetector {
         (is_connected && is_lost).then_some(false)
     }
 
+    /// The peers that this node does not reach, but has not marked as dead. A mark resets connections, so it
+    /// needs a vote. Preferring other nodes does not.
+    pub fn unreachable(&self, now: Duration) -> BTreeSet<u32> {
+        let mut peers = self.suspected();
+        if self.waited(self.last_contact, now) > MAX_CONTACT_GAP {
+            // In a large swarm, querying every peer would take too long.
+            peers.extend(self.peers().filter(|index| !self.monitored.contains(index)));
+        } else {
+            let queried = self.unanswered.keys().copied();
+            peers.extend(queried.filter(|index| self.is_unreachable(*index, now)));
+        }
+        peers.retain(|index| !self.dead.contains(index));
+        peers
+    }
+
     /// The observer's list of suspects, or `None` if the observer is unreachable or its list has expired.
     fn report_of(&self, observer: u32, now: Duration) -> Option<&BTreeSet<u32>> {
         let peer = self.peers.get(&observer)?;
