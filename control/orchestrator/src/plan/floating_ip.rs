@@ -205,7 +205,8 @@ impl Ranking<'_> {
 
 /// Chooses the observers, the nodes that grant the lease on an address. Their number is odd, so a network
 /// partition cannot leave two equal halves. A swarm of two nodes is the exception: both nodes are observers,
-/// and the lease follows a special rule.
+/// and the lease follows a special rule. That rule allows two holders, so a larger swarm never has two
+/// observers. It keeps a third one, even if that node is down or lost.
 ///
 /// Ready observers stay. Unreachable observers are removed only if a majority of the current observers is
 /// ready. Without that majority, this manager may itself be cut off, and the unreachable observers may have
@@ -242,6 +243,12 @@ fn select_observers(state: &ClusterState, address: &FloatingIp) -> Vec<u32> {
         few @ 0..=2 => few,
         count => (count - 1 + count % 2).min(MAX_OBSERVERS),
     });
+    if observers.len() == 2 {
+        let indexes = state.nodes.values().map(|n| n.index);
+        let others = indexes.filter(|node| !observers.contains(node));
+        let third = others.min_by_key(|node| (!current.contains(node), *node));
+        observers.extend(third);
+    }
     observers.sort_unstable();
     observers
 }
