@@ -91,10 +91,12 @@ fn stopped_server(node: &Node) -> Result<()> {
     node.docker_ok(&["service", "rm", "term"]).map(drop)
 }
 
-/// Creates a service with the options. Its status must mention `text` until the service is removed.
+/// Creates a service with the options, in which `_` stands for a space. The status must mention `text` until
+/// the service is removed.
 fn check_until_removed(node: &Node, options: &str, text: &str) -> Result<()> {
     let create = format!("service create --detach --name=idle {options} skep-test");
-    node.docker_ok(&Vec::from_iter(create.split(' ')))?;
+    let words = Vec::from_iter(create.split(' ').map(|word| word.replace('_', " ")));
+    node.docker_ok(&Vec::from_iter(words.iter().map(String::as_str)))?;
     let remove = || node.docker_ok(&["service", "rm", "idle"]).map(drop);
     check_fault(node, text, Repair::AdviceThen(&remove))
 }
@@ -103,6 +105,10 @@ fn no_matching_node(node: &Node) -> Result<()> {
     for (options, text) in [
         ("--mode=global --publish=8082:80", "service idle has no task"),
         ("--mode=global-job", "job idle waits"),
+        (
+            "--mode=global-job --label=skep.cron.schedule=@every_10s",
+            "the last run of service idle failed",
+        ),
     ] {
         check_until_removed(node, &format!("{options} --constraint=node.labels.x==y"), text)?;
     }

@@ -6,8 +6,9 @@ use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use super::evidence::Evidence;
-use super::services::{job_is_stuck, job_waits_for_data};
+use super::services::{job_has_no_node, job_is_stuck, job_waits_for_data, node_advice};
 use super::slots::{log_advice, slots};
+use crate::constraint::NO_NODE;
 use crate::cron::{settings, swarm_labels};
 use crate::duration_format::format_age;
 use crate::health_check_errors::without_output;
@@ -55,7 +56,9 @@ pub fn condition(
     // One finding about the runs is enough, and a result says more than a run in progress.
     let is_open = condition.is_healthy() && status.running().next().is_some();
     let in_progress = || {
-        blocks_schedule(name, status, now).or_else(|| job_is_stuck(state, name, &slots(service_tasks), now))
+        job_has_no_node(state, service_tasks)
+            .or_else(|| blocks_schedule(name, status, now))
+            .or_else(|| job_is_stuck(state, name, &slots(service_tasks), now))
     };
     let problem = job_waits_for_data(state, service_tasks).or_else(|| is_open.then(in_progress).flatten());
     condition.with_findings(problem, now)
@@ -74,7 +77,10 @@ fn bad_result(name: &str, results: &[&Run]) -> Option<Finding> {
                 "the last run of service {name} failed: {}",
                 without_output(&last.message)
             ),
-            log_advice(name),
+            match last.message.as_str() {
+                NO_NODE => node_advice(name),
+                _ => log_advice(name),
+            },
         ),
         RunState::Missed => (
             format!("service {name} missed its last run: no manager led the swarm in time"),

@@ -7,6 +7,7 @@
 use skep_model::*;
 
 use super::jobs::{self, JobRun, Progress};
+use crate::constraint::NO_NODE;
 use crate::cron::{self, Settings};
 use crate::cron_schedule::DueTimes;
 use crate::plan::restart;
@@ -34,7 +35,8 @@ pub fn reconcile<'a>(
             None => jobs::reconcile_global(round, service, slots, &job_run),
         };
         round.job_iteration = None;
-        if progress.is_over {
+        // A run must not wait for a node that may never exist, because later runs would be skipped.
+        if progress.is_over || progress.has_no_node {
             let step = end_of_run(service, *iteration, &progress);
             round.add_step(TaskAction::Run(step));
         } else {
@@ -75,6 +77,7 @@ fn handle_strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u6
 
 fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunService {
     let (state, message) = match progress.failed.as_slice() {
+        [] if progress.has_no_node => (RunState::Failed, NO_NODE.to_string()),
         [] => (RunState::Complete, String::new()),
         [task] => (RunState::Failed, failure_reason(task).to_string()),
         [first, ..] => {

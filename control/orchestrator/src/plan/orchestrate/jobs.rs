@@ -14,6 +14,7 @@ use crate::plan::restart::{self, ReplaceReason};
 use crate::plan::round::{MAX_STEPS_PER_ROUND, Round, Slots, tasks_at};
 use crate::plan::slot::{fill, remove, replace, shut_down};
 use crate::state::*;
+use crate::swarm_summary::members;
 
 /// Identifies which of a job's runs is being planned.
 pub struct JobRun<'s> {
@@ -41,6 +42,8 @@ impl JobRun<'_> {
 #[derive(Default)]
 pub struct Progress<'a> {
     pub is_over: bool,
+    /// Whether the run of a global job has no task, and no node meets its constraints.
+    pub has_no_node: bool,
     /// Tasks that failed and will not be restarted, or that wait for a lost node.
     pub failed: Vec<&'a Task>,
 }
@@ -138,6 +141,7 @@ pub fn reconcile_replicated<'a>(
     }
     Progress {
         is_over: running == 0 && finished >= job.total_completions,
+        has_no_node: false,
         failed,
     }
 }
@@ -208,8 +212,10 @@ pub fn reconcile_global<'a>(
             is_running = true;
         }
     }
+    let is_allowed = |node: &Node| constraint::allows_node(&service.spec.task, node);
     Progress {
         is_over: !is_running && !taken.is_empty(),
+        has_no_node: taken.is_empty() && !members(round.state).any(is_allowed),
         failed,
     }
 }

@@ -99,3 +99,28 @@ fn a_global_server_is_reported_when_its_last_node_is_drained() {
     assert_eq!(swarm.states("published-port"), ["failing"]);
     assert_eq!(swarm.commands(), ["skep explain web"]);
 }
+
+#[test]
+fn a_run_that_no_node_matches_fails_and_the_next_one_starts() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create each --global-job --cron *_*_*_*_* --constraint node.labels.x==y");
+    swarm.run("settle;advance 60;settle");
+    assert_eq!(
+        swarm.texts(),
+        ["the last run of service each failed: no node meets its constraints"]
+    );
+    assert_eq!(swarm.commands(), ["skep explain each"]);
+    swarm.run("node label n1 x=y;settle;advance 60;settle;task each.n1 complete;settle");
+    assert_eq!(swarm.states("cron-job"), ["working"]);
+}
+
+#[test]
+fn a_run_is_reported_while_it_waits_for_a_drained_node() {
+    let mut swarm = Swarm::new();
+    swarm.run("node drain n1;service create each --global-job --cron 0_0_1_1_*;settle");
+    assert_eq!(swarm.texts(), [""; 0]);
+    swarm.run("service run each;settle");
+    assert_eq!(swarm.states("cron-job"), ["failing"]);
+    swarm.run("node active n1;settle;task each.n1 complete;settle");
+    assert_eq!(swarm.states("cron-job"), ["working"]);
+}
