@@ -75,16 +75,21 @@ pub fn is_strict(state: &ClusterState) -> bool {
 /// Whether a service's labels request a route. The gateway applies the same rules in
 /// `ingress/routing/src/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
-    let has_skep_labels = labels.keys().any(|key| {
-        starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)
-    });
-    has_skep_labels
+    has_skep_route(labels)
         || is_enabled(labels).unwrap_or_else(|| {
             !is_strict
                 && labels
                     .keys()
                     .any(|key| starts_with_ignore_case(key, TRAEFIK_ROUTERS_PREFIX))
         })
+}
+
+/// Whether Skep's own labels request a route. Unlike Traefik's labels, they cannot be meant for another
+/// proxy.
+pub fn has_skep_route(labels: &Labels) -> bool {
+    labels.keys().any(|key| {
+        starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)
+    })
 }
 
 /// Whether routers may use the middlewares that are defined in this service's labels.

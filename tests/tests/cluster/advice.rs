@@ -20,6 +20,7 @@ fn printed_advice_ends_each_fault(_: &()) -> Result<()> {
     crash_loop(cluster.node(1))?;
     stopped_server(cluster.node(1))?;
     no_matching_node(cluster.node(1))?;
+    route_without_gateway(cluster.node(1))?;
     paused_update(&cluster)?;
     floating_ip_without_holder(cluster.node(1))?;
     lost_manager(&cluster)
@@ -113,6 +114,16 @@ fn no_matching_node(node: &Node) -> Result<()> {
         check_until_removed(node, &format!("{options} --constraint=node.labels.x==y"), text)?;
     }
     Ok(())
+}
+
+fn route_without_gateway(node: &Node) -> Result<()> {
+    node.docker_ok(&["network", "create", "--driver=overlay", "app"])?;
+    let create = "service create --detach --name=site --network=app --label=skep.http.port=80 \
+                  --label=skep.http.routers.site.rule=Host(`a.test`) skep-test";
+    node.docker_ok(&Vec::from_iter(create.split(' ')))?;
+    check_fault(node, "service site has a route", Repair::Advice)?;
+    node.docker_ok(&["service", "rm", "site"])?;
+    node.skep(&["gateway", "off"]).map(drop)
 }
 
 fn paused_update(cluster: &Cluster) -> Result<()> {

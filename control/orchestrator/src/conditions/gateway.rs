@@ -1,12 +1,13 @@
 //! The conditions of the gateway's routes and certificates.
 
+use skep_model::Timestamp;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
 
 use super::backends::without_task;
 use super::evidence::{Certificate, Evidence};
-use crate::gateway::gateway;
+use crate::gateway::{gateway, has_skep_route};
 use crate::state::ClusterState;
 
 /// A certificate is reported when less than `1 / CERT_LIFETIME_DIVISOR` of its lifetime remains. Renewal
@@ -35,6 +36,22 @@ pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
             _ => Condition::working(service, now),
         };
         condition.with_findings(finding, now)
+    });
+    all.chain(routes_without_gateway(state, now)).collect()
+}
+
+fn routes_without_gateway(state: &ClusterState, now: Timestamp) -> Vec<Condition> {
+    if gateway(state).is_some() {
+        return Vec::new();
+    }
+    let specs = state.services.values().map(|service| &service.spec);
+    let all = specs.filter(|spec| has_skep_route(&spec.labels)).map(|spec| {
+        let text = format!("service {} has a route, but the gateway is off", spec.name);
+        let advice = Advice::new(
+            "remove its skep.http labels; or start the gateway, which publishes ports 80 and 443",
+            "skep gateway on",
+        );
+        Condition::failing(&spec.name, Finding::warning("gateway-route", text, advice), now)
     });
     all.collect()
 }

@@ -124,3 +124,21 @@ fn a_run_is_reported_while_it_waits_for_a_drained_node() {
     swarm.run("node active n1;settle;task each.n1 complete;settle");
     assert_eq!(swarm.states("cron-job"), ["working"]);
 }
+
+#[test]
+fn a_route_needs_a_gateway_with_a_task() {
+    let mut swarm = Swarm::new();
+    // Traefik's labels may be meant for the user's own Traefik.
+    swarm.run("service create other --replicas 1 --label traefik.enable=true;settle");
+    assert_eq!(swarm.states("route"), [""; 0]);
+    swarm.run("service create web --replicas 1 --label skep.http.port=80;settle");
+    assert_eq!(swarm.commands(), ["skep gateway on"]);
+    swarm.evidence.routes = [("web".to_string(), Vec::new())].into();
+    swarm.run(
+        "service create gateway --gateway --global --publish 80:80 --constraint node.labels.x==y;settle",
+    );
+    assert_eq!(swarm.states("route"), ["failing"]);
+    assert_eq!(swarm.commands(), ["skep explain gateway"]);
+    swarm.run("node label n1 x=y;settle");
+    assert_eq!(swarm.states("route"), ["working"]);
+}
