@@ -41,7 +41,13 @@ pub fn condition(
         let text = format!("service {name} never runs: {error}");
         return Condition::failing(name, Finding::warning("cron", text, "fix the label"), now);
     }
-    let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
+    // A missed time needs no catching up after a later time was handled, or while a run is in progress.
+    let is_idle = status.running().next().is_none();
+    let has_result = |run: &&Run| match run.state() {
+        RunState::Running | RunState::Skipped => false,
+        RunState::Missed => is_idle && status.runs.last() == Some(*run),
+        RunState::Complete | RunState::Failed | RunState::Replaced => true,
+    };
     let results: Vec<&Run> = status.runs.iter().rev().filter(has_result).collect();
     let condition = match results.first() {
         None => Condition::starting(name),
@@ -54,7 +60,7 @@ pub fn condition(
         }
     };
     // One finding about the runs is enough, and a result says more than a run in progress.
-    let is_open = condition.is_healthy() && status.running().next().is_some();
+    let is_open = condition.is_healthy() && !is_idle;
     let in_progress = || {
         job_has_no_node(state, service_tasks)
             .or_else(|| blocks_schedule(name, status, now))

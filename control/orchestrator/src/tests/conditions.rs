@@ -1,6 +1,7 @@
 //! Tests every kind of condition with an object that never worked, one that stopped working, and one whose
 //! evidence is missing. Also tests that routine events are not reported.
 
+mod advice;
 mod floating_ips;
 mod missing_evidence;
 mod no_task;
