@@ -7,7 +7,7 @@ use skep_model::*;
 
 use super::evidence::Evidence;
 use super::services::{job_has_no_node, job_is_stuck, job_waits_for_data, node_advice};
-use super::slots::{log_advice, slots};
+use super::slots::{advice, log_advice, slots};
 use crate::constraint::NO_NODE;
 use crate::cron::{settings, swarm_labels};
 use crate::duration_format::format_age;
@@ -53,7 +53,7 @@ pub fn condition(
         None => Condition::starting(name),
         Some(last) => {
             let at = last.ended_at.unwrap_or(last.tick);
-            match bad_result(name, &results) {
+            match bad_result(service_tasks, &results) {
                 Some(finding) => Condition::failing(name, finding, at),
                 None => Condition::working(name, at),
             }
@@ -71,7 +71,8 @@ pub fn condition(
 }
 
 /// `results` holds the runs that have a result, newest first.
-fn bad_result(name: &str, results: &[&Run]) -> Option<Finding> {
+fn bad_result(service_tasks: &ServiceTasks, results: &[&Run]) -> Option<Finding> {
+    let name = &service_tasks.service.spec.name;
     let last = results.first()?;
     let replaced = results
         .iter()
@@ -83,10 +84,7 @@ fn bad_result(name: &str, results: &[&Run]) -> Option<Finding> {
                 "the last run of service {name} failed: {}",
                 without_output(&last.message)
             ),
-            match last.message.as_str() {
-                NO_NODE => node_advice(name),
-                _ => log_advice(name),
-            },
+            failed_run_advice(service_tasks, last),
         ),
         RunState::Missed => (
             format!("service {name} missed its last run: no manager led the swarm in time"),
@@ -99,6 +97,18 @@ fn bad_result(name: &str, results: &[&Run]) -> Option<Finding> {
         RunState::Replaced | RunState::Complete | RunState::Running | RunState::Skipped => return None,
     };
     Some(Finding::warning("cron", text, advice))
+}
+
+fn failed_run_advice(service_tasks: &ServiceTasks, run: &Run) -> Advice {
+    let name = &service_tasks.service.spec.name;
+    let tasks = service_tasks.tasks.iter().copied();
+    let failed =
+        tasks.filter(|task| task.job_iteration == Some(run.iteration) && !task.status.err.is_empty());
+    match failed.max_by_key(|task| task.meta.created_at) {
+        Some(task) => advice(name, Some(task)),
+        None if run.message == NO_NODE => node_advice(name),
+        None => log_advice(name),
+    }
 }
 
 fn blocks_schedule(name: &str, status: &CronStatus, now: Timestamp) -> Option<Finding> {

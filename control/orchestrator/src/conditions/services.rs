@@ -10,8 +10,9 @@ use super::nodes::is_down;
 use super::slots::{START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots, stays_complete};
 use crate::constraint::{NO_NODE, allows_node};
 use crate::health_check_errors::without_output;
-use crate::state::{ClusterState, has_ended, node_name, should_run};
+use crate::state::{ClusterState, has_ended, node_name, serves, should_run};
 use crate::swarm_summary::{ServiceTasks, members};
+use crate::task_diff::is_up_to_date;
 use crate::volume::replication::failover::recovery_advice;
 use crate::volume_data::records::placement::DataPlacement;
 
@@ -44,7 +45,7 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
     };
     Condition {
         progress: service_tasks.replaced().map_or(0, |count| 1 + count),
-        ..condition.with_findings(update_failed(service_tasks), now)
+        ..condition.with_findings(update_failed(state, service_tasks), now)
     }
 }
 
@@ -223,7 +224,7 @@ fn volume_on_down_node<'a>(
     })
 }
 
-fn update_failed(service_tasks: &ServiceTasks) -> Option<Finding> {
+fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
     let service = service_tasks.service;
     let name = &service.spec.name;
     let status = service.update_status.as_ref()?;
@@ -244,7 +245,7 @@ fn update_failed(service_tasks: &ServiceTasks) -> Option<Finding> {
         reason => format!("the update of service {name} {what}: {reason}"),
     };
     let advice = match status.state() {
-        UpdateState::Paused => Advice::new(
+        UpdateState::Paused if may_roll_back(state, service_tasks) => Advice::new(
             "fix the cause and update it again; or roll it back",
             format!("docker service rollback --detach {name}"),
         )
@@ -255,6 +256,36 @@ fn update_failed(service_tasks: &ServiceTasks) -> Option<Finding> {
         ),
     };
     Some(Finding::warning("update", text, advice))
+}
+
+/// Returns false if the service has no previous spec, or if its tasks show that this spec has not worked
+/// either. That happens when a user updates a service whose update is paused.
+fn may_roll_back(state: &ClusterState, service_tasks: &ServiceTasks) -> bool {
+    let service = service_tasks.service;
+    let Some(spec) = &service.previous_spec else {
+        return false;
+    };
+    let previous = Service {
+        spec: spec.clone(),
+        // No task has this version, so the specs are compared.
+        spec_version: u64::MAX,
+        ..service.clone()
+    };
+    let has_spec_of = |service: &Service, task: &Task| {
+        is_up_to_date(service, task, state.nodes.get(&task.node_id).map(|node| &**node))
+    };
+    let tasks = || service_tasks.tasks.iter().copied();
+    let running = || tasks().filter(|task| serves(state, task));
+    if running().any(|task| has_spec_of(&previous, task)) {
+        return true;
+    }
+    // A task that is older than both specs shows that the previous update did not finish.
+    let has_older_task = running().any(|task| !has_spec_of(service, task));
+    let tried = tasks().filter(|task| task.ran_at.is_some() || task.failed_at.is_some());
+    let last_try = tried
+        .filter(|task| has_spec_of(&previous, task))
+        .max_by_key(|task| task.meta.created_at);
+    !has_older_task && last_try.is_none_or(|task| task.failed_at.is_none())
 }
 
 /// The error of the service's newest failed task, without the output of its health check.

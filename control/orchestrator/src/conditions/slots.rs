@@ -15,6 +15,8 @@ use crate::volume_data::records::placement::DataPlacement;
 pub const START_PERIOD: Nanos = 5 * 60 * SECOND;
 /// A slot has stopped crashing when its task has run for this long.
 const STABLE_PERIOD: Nanos = 30 * SECOND;
+/// The start of the error of a task whose process has never run, as in Swarm.
+const START_FAILED: &str = "starting container failed";
 
 pub struct Slot<'a> {
     /// Oldest first.
@@ -138,7 +140,8 @@ pub fn advice(service: &str, task: Option<&Task>) -> Advice {
             format!("docker service update --detach --restart-condition any {service}"),
         );
     }
-    match task.map(|task| task.status.state()) {
+    let started = task.filter(|task| !task.status.err.starts_with(START_FAILED));
+    match started.map(|task| task.status.state()) {
         Some(TaskState::Failed | TaskState::Complete) => log_advice(service),
         _ => Advice::run(format!("docker service ps --no-trunc {service}")),
     }

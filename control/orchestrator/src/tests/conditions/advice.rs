@@ -1,5 +1,9 @@
 //! Tests that advice is given only if its command can help.
 
+use std::sync::Arc;
+
+use skep_model::*;
+
 use super::Swarm;
 
 #[test]
@@ -12,4 +16,45 @@ fn a_missed_run_is_reported_only_while_it_can_be_started() {
     assert_eq!(swarm.commands(), ["skep cron run dump"]);
     swarm.run("service run dump;settle");
     assert_eq!(swarm.commands(), [""; 0]);
+}
+
+#[test]
+fn a_rollback_is_advised_only_to_a_spec_that_has_not_failed() {
+    let advised = |script: &str, updates: &[&str]| {
+        let mut swarm = Swarm::new();
+        swarm.run("service create web --replicas 1 --restart none;settle");
+        swarm.run(script);
+        for env in updates {
+            swarm.run(&format!("service update web --env {env}"));
+        }
+        let mut service = Service::clone(&swarm.world.state.services["web"]);
+        service.update_status = Some(UpdateStatus {
+            state: UpdateState::Paused.into(),
+            ..UpdateStatus::default()
+        });
+        swarm.world.state.services.insert("web".into(), Arc::new(service));
+        swarm.commands().concat().contains("rollback")
+    };
+    assert!(advised("advance 1", &["A=1"]));
+    assert!(!advised("advance 1", &["A=1", "A=2"]), "A=1 has never run");
+    assert!(!advised("advance 1;task web.1 failed", &["A=1"]));
+}
+
+#[test]
+fn the_log_is_advised_only_for_a_task_that_has_run() {
+    for (options, start) in [
+        ("--replicas 1", "plan"),
+        ("--replicas 0 --cron 0_0_1_1_*", "service run web"),
+    ] {
+        let mut swarm = Swarm::new();
+        swarm.run(&format!(
+            "service create web {options} --restart none;{start};settle"
+        ));
+        swarm.run("advance 1;task web.1 failed;settle");
+        assert_eq!(swarm.commands(), ["docker service logs --tail 20 web"]);
+        let mut task = Task::clone(swarm.world.state.tasks.values().next().unwrap());
+        task.status.err = "starting container failed: no such file".to_string();
+        swarm.world.state.tasks.insert(task.id.clone(), Arc::new(task));
+        assert_eq!(swarm.commands(), ["docker service ps --no-trunc web"]);
+    }
 }
