@@ -125,7 +125,7 @@ fn is_not_restarted(
         let is_missing = task.failed_at.is_some()
             && (task.status.state() != TaskState::Complete || service_tasks.is_server())
             && node.state() == NodeState::Ready
-            && node.spec.availability() == Availability::Active
+            && node.spec.availability() != Availability::Drain
             && allows_node(&service.spec.task, node);
         is_missing.then(|| {
             let name = &service.spec.name;

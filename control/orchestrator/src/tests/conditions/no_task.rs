@@ -142,3 +142,13 @@ fn a_route_needs_a_gateway_with_a_task() {
     swarm.run("node label n1 x=y;settle");
     assert_eq!(swarm.states("route"), ["working"]);
 }
+
+#[test]
+fn a_global_task_that_fails_on_a_paused_node_is_reported() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create agent --global;settle;node pause n1;task agent.n1 failed;settle");
+    assert_eq!(
+        swarm.texts(),
+        ["service agent has no task on n1: task: non-zero exit (1)"]
+    );
+}
