@@ -53,6 +53,7 @@ use crate::links::io::node_interfaces::NodeInterfaces;
 use crate::mesh::io::flow_announcer;
 use crate::mesh::io::ipv6::IngressIpv6;
 use crate::mesh::io::port_reservation::PortGuards;
+use crate::mesh::io::wrong_ports::WrongPorts;
 use crate::network::{NetworkReports, ProbeHandle, ReconcilerHandle, TunnelHandle};
 use crate::overlay::io::egress_ipv6::EgressIpv6;
 use crate::policy::io::dns_observer::DnsObserver;
@@ -139,6 +140,7 @@ pub async fn start(
         data_plane,
         port_guards: PortGuards::default(),
         ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
+        wrong_ports: WrongPorts::default(),
         egress_ipv6: EgressIpv6::default(),
         ipv6_servers: Ipv6Servers::default(),
         input_filter: InputFilter::default(),

@@ -5,3 +5,4 @@ pub(crate) mod ipv6;
 pub(crate) mod ipv6_hairpin;
 pub(crate) mod source_port_remap;
 pub(crate) mod source_ports;
+pub(crate) mod wrong_ports;

@@ -6,3 +6,4 @@ pub(crate) mod ipv6_address;
 pub(crate) mod listeners;
 pub(crate) mod port_reservation;
 pub(crate) mod routes;
+pub(crate) mod wrong_ports;

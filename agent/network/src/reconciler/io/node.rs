@@ -18,6 +18,7 @@ use crate::io::nft_table::NftTable;
 use crate::links::io::node_interfaces::NodeInterfaces;
 use crate::mesh::io::ipv6::IngressIpv6;
 use crate::mesh::io::port_reservation::PortGuards;
+use crate::mesh::io::wrong_ports::WrongPorts;
 use crate::overlay::io::egress_ipv6::EgressIpv6;
 use crate::peers::core::health::NodeHealth;
 use crate::reconciler::core::incremental::Incremental;
@@ -49,6 +50,7 @@ pub struct Features {
     pub data_plane: DataPlane,
     pub port_guards: PortGuards,
     pub ingress_ipv6: IngressIpv6,
+    pub wrong_ports: WrongPorts,
     pub egress_ipv6: EgressIpv6,
     pub ipv6_servers: Ipv6Servers,
     pub input_filter: InputFilter,

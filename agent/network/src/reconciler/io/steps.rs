@@ -188,7 +188,13 @@ impl NetworkReconciler {
         run.write(&mut self.values.occupied_ports, occupied);
     }
 
+    /// Also checks the tasks' target ports, because both checks of listening sockets have the same inputs.
     async fn mesh_ipv6(&mut self, run: &mut StepRun) {
+        self.features.wrong_ports.sync(
+            self.values.assignments.read(run),
+            self.values.driver_endpoints.read(run),
+            &mut run.problems,
+        );
         let endpoints = self.features.ingress_ipv6.sync(
             self.values.assignments.read(run),
             self.values.driver_endpoints.read(run),
