@@ -243,6 +243,7 @@ impl Reconciler {
         let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
         loop {
             let plan = self.step();
+            self.report_paused();
             if self.worker.network().is_some() {
                 nat_removal.sync(&self.observed.containers, &self.desired.borrow());
             }

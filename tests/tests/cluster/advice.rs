@@ -78,7 +78,7 @@ fn crash_loop(node: &Node) -> Result<()> {
     check_fault(node, "service crash", Repair::AdviceThen(&remove))
 }
 
-/// The first task ends with exit code 0 when it is stopped, which `on-failure` does not restart.
+/// Pauses a task, and then stops it. It ends with exit code 0, which `on-failure` does not restart.
 fn stopped_server(node: &Node) -> Result<()> {
     let options = "service create --detach --name=term --constraint=node.hostname==node1 --publish=8086:80 \
                    --restart-condition=on-failure busybox sh -c";
@@ -86,6 +86,8 @@ fn stopped_server(node: &Node) -> Result<()> {
     node.docker_ok(&Vec::from_iter(options.split(' ').chain([script])))?;
     swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;
     let container = node.docker_ok(&["ps", "--quiet", "--filter=name=term"])?;
+    node.docker_ok(&["pause", &container])?;
+    check_fault(node, "service term has a paused task", Repair::Advice)?;
     node.docker_ok(&["stop", &container])?;
     check_fault(node, "service term runs 0 of 1 tasks", Repair::Advice)?;
     swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;

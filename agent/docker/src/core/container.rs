@@ -28,6 +28,8 @@ pub struct Container {
     pub id: String,
     pub task_id: TaskId,
     pub phase: Phase,
+    /// Whether a user has paused the container. Skep's own freezes bypass the Engine, and do not count.
+    pub is_paused: bool,
     pub health: Health,
     /// The output of the last failed health check, on one short line. Empty unless the container is
     /// unhealthy.

@@ -49,6 +49,8 @@ impl Engine {
                     "die",
                     "destroy",
                     "rename",
+                    "pause",
+                    "unpause",
                     "health_status",
                 ],
             ),

@@ -10,6 +10,9 @@ use skep_docker::core::container::{Container, Phase};
 /// Whether the container must be inspected. That is the case if its cached state is missing or incomplete, or
 /// differs from `row`, the container's entry in the Engine's container list.
 pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
+    if cached.is_some_and(|cached| cached.is_paused != row.is_paused) {
+        return true;
+    }
     match (cached.map(|cached| (&cached.phase, cached.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,
         // Health is not compared, because the list shows none for an exited container.
@@ -55,6 +58,7 @@ mod tests {
             phase,
             health,
             health_output: String::new(),
+            is_paused: false,
             is_data_non_local: false,
             dynamic_ports: Vec::new(),
         }

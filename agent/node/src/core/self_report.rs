@@ -96,6 +96,8 @@ pub struct SelfReport {
     pub full_disk: Option<FullDisk>,
     /// See [`NodeDescription::unenforced`].
     pub unenforced: Option<Unenforced>,
+    /// See [`NodeDescription::paused_tasks`].
+    pub paused_tasks: Vec<String>,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
     pub unreachable_nodes: Option<BTreeSet<u32>>,
 }
@@ -160,6 +162,7 @@ impl SelfReport {
                 provider: self.provider.clone(),
                 full_disk: self.full_disk.clone(),
                 unenforced: self.current_unenforced(),
+                paused_tasks: self.paused_tasks.clone(),
                 agent_version: env!("CARGO_PKG_VERSION").to_string(),
                 ..engine
             }),

@@ -70,6 +70,7 @@ mod tests {
             phase,
             health: Health::Unchecked,
             health_output: String::new(),
+            is_paused: false,
             is_data_non_local: false,
             dynamic_ports: Vec::new(),
         });

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use skep_docker::core::container::Container;
+use skep_docker::core::container::{Container, Phase};
 use skep_docker::engine::{ContainerEvent, EngineError};
 use skep_host::error_format::chain;
+use skep_model::NodeDescription;
 use tokio::sync::mpsc;
 
 use super::Reconciler;
@@ -31,6 +32,16 @@ impl Reconciler {
             let files = self.worker.files.clone();
             self.file_scan.spawn_blocking(move || files.task_ids());
         }
+    }
+
+    /// Tells the managers which containers are paused. Their tasks keep the state RUNNING, as in Swarm.
+    pub(super) fn report_paused(&self) {
+        let containers = self.observed.containers.values();
+        let paused = containers.filter(|one| one.is_paused && matches!(one.phase, Phase::Running { .. }));
+        let ids = paused.map(|container| container.task_id.to_string());
+        let ids: Vec<String> = ids.take(NodeDescription::MAX_PAUSED_TASKS).collect();
+        let reporter = &self.worker.channels.reporter;
+        reporter.update(|self_report| self_report.paused_tasks = ids);
     }
 
     /// Handles one event and all events queued behind it.

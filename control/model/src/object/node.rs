@@ -200,6 +200,9 @@ pub struct NodeDescription {
     /// The settings that the node fails to enforce, if any. The node's message has the causes.
     #[prost(message, optional, tag = "22")]
     pub unenforced: Option<Unenforced>,
+    /// The tasks whose containers a user has paused. At most [`Self::MAX_PAUSED_TASKS`].
+    #[prost(string, repeated, tag = "23")]
+    pub paused_tasks: Vec<String>,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
@@ -207,6 +210,8 @@ enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
 impl NodeDescription {
     /// The limit keeps the addresses of 1,000 nodes within one eBPF map.
     pub const MAX_OTHER_ADDRESSES: usize = 32;
+    /// The limit keeps the description small.
+    pub const MAX_PAUSED_TASKS: usize = 100;
 }
 
 /// The parts of the swarm's network configuration that do not work on a node.

@@ -11,7 +11,7 @@ use crate::swarm_summary::ServiceTasks;
 /// condition of the service, which reports the cause. They count as working only if the user wants no task
 /// now, because the service has zero replicas or a schedule.
 pub fn without_task(state: &ClusterState, service: &Service, now: Timestamp) -> Option<Condition> {
-    if serving(state, &service.id).next().is_some() {
+    if serving(state, &service.id).any(|task| !services::is_paused(state, task)) {
         return None;
     }
     let service_tasks = ServiceTasks::from_state(state, service);

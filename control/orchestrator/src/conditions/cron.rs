@@ -6,7 +6,7 @@ use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use super::evidence::Evidence;
-use super::services::{job_has_no_node, job_is_stuck, job_waits_for_data, node_advice};
+use super::services::{has_paused_task, job_has_no_node, job_is_stuck, job_waits_for_data, node_advice};
 use super::slots::{advice, log_advice, slots};
 use crate::constraint::NO_NODE;
 use crate::cron::{settings, swarm_labels};
@@ -63,6 +63,7 @@ pub fn condition(
     let is_open = condition.is_healthy() && !is_idle;
     let in_progress = || {
         job_has_no_node(state, service_tasks)
+            .or_else(|| has_paused_task(state, service_tasks))
             .or_else(|| blocks_schedule(name, status, now))
             .or_else(|| job_is_stuck(state, name, &slots(service_tasks), now))
     };

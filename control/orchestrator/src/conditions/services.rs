@@ -10,7 +10,7 @@ use super::nodes::is_down;
 use super::slots::{START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots, stays_complete};
 use crate::constraint::{NO_NODE, allows_node};
 use crate::health_check_errors::without_output;
-use crate::state::{ClusterState, has_ended, node_name, serves, should_run};
+use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_run, slot_key_of};
 use crate::swarm_summary::{ServiceTasks, members};
 use crate::task_diff::is_up_to_date;
 use crate::volume::replication::failover::recovery_advice;
@@ -45,8 +45,36 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
     };
     Condition {
         progress: service_tasks.replaced().map_or(0, |count| 1 + count),
-        ..condition.with_findings(update_failed(state, service_tasks), now)
+        ..condition
+            .with_findings(has_paused_task(state, service_tasks), now)
+            .with_findings(update_failed(state, service_tasks), now)
     }
+}
+
+/// Whether the task's node reports that a user has paused its container.
+pub fn is_paused(state: &ClusterState, task: &Task) -> bool {
+    let description = state
+        .nodes
+        .get(&task.node_id)
+        .and_then(|node| node.description.as_ref());
+    description.is_some_and(|one| one.paused_tasks.iter().any(|id| id == task.id.as_str()))
+}
+
+pub fn has_paused_task(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
+    let mut tasks = service_tasks.tasks.iter().copied();
+    let task = tasks.find(|task| serves(state, task) && is_paused(state, task))?;
+    let name = &service_tasks.service.spec.name;
+    let node = state.name_of_node(&task.node_id);
+    let container = match slot_key_of(task) {
+        SlotKey::Slot(slot @ 1..) => format!("{name}.{slot}.{}", task.id),
+        _ => format!("{name}.{}.{}", task.node_id, task.id),
+    };
+    let text = format!("service {name} has a paused task on {node}");
+    let advice = Advice::new(
+        format!("resume it on {node}"),
+        format!("docker unpause {container}"),
+    );
+    Some(Finding::warning("service", text, advice))
 }
 
 /// A task is known to run only while its node is ready.

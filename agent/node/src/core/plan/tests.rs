@@ -97,6 +97,7 @@ impl Engine {
                     phase: Phase::Created,
                     health: Health::Unchecked,
                     health_output: String::new(),
+                    is_paused: false,
                     is_data_non_local: false,
                     dynamic_ports: Vec::new(),
                 };

@@ -152,3 +152,13 @@ fn a_global_task_that_fails_on_a_paused_node_is_reported() {
         ["service agent has no task on n1: task: non-zero exit (1)"]
     );
 }
+
+#[test]
+fn a_paused_task_does_not_serve() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 1 --publish 8080:80;settle");
+    let id = swarm.world.task("web.1").unwrap().id.to_string();
+    swarm.node("n1").description.as_mut().unwrap().paused_tasks = vec![id.clone()];
+    assert_eq!(swarm.states("published-port"), ["failing"]);
+    assert_eq!(swarm.commands(), [format!("docker unpause web.1.{id}")]);
+}
