@@ -25,6 +25,7 @@ mod anycast;
 mod attachment_state;
 mod attachment_sync;
 mod engine_description;
+mod kept_network;
 mod manager_discovery;
 mod network;
 mod restart_standalone_containers;
@@ -32,6 +33,8 @@ mod role;
 mod self_report;
 #[cfg(test)]
 mod tests;
+
+pub use kept_network::KeptNetwork;
 
 /// The parameters for starting a membership.
 pub struct StartParams {
@@ -52,6 +55,8 @@ pub struct StartParams {
     pub description: Option<NodeDescription>,
     /// The initial desired state. It comes from the assignment cache, or is empty.
     pub desired: DesiredState,
+    /// This node's network, if it is already running.
+    pub network: Option<KeptNetwork>,
 }
 
 /// A running membership.
@@ -60,6 +65,7 @@ pub struct Member {
     running: role::SharedManager,
     tasks: JoinSet<()>,
     network_cleanup: NetworkCleanup,
+    feeds: network::Feeds,
     initial_unlock_key: Option<UnlockKey>,
 }
 
@@ -100,11 +106,16 @@ impl Member {
             .as_ref()
             .map(|running| Arc::new(running.manager.clone()));
         channels.manager.send_replace(manager);
+        let feeds = start.network.map_or_else(network::Feeds::default, |kept| {
+            channels.network.send_replace(Some(kept.network));
+            kept.feeds
+        });
         let mut member = Member {
             channels,
             running: Arc::new(Mutex::new(start.running)),
             tasks: JoinSet::new(),
             network_cleanup: context.network_cleanup(),
+            feeds,
             initial_unlock_key: start.unlock_key,
         };
         member.spawn_all(context, start.stored_raft_id);
@@ -156,6 +167,7 @@ impl Member {
             self.spawn(network::run(
                 context.clone(),
                 network::Channels::new(&channels),
+                self.feeds.clone(),
                 is_new,
             ));
             self.spawn(network::forward_applied_index(
@@ -259,6 +271,16 @@ impl Member {
             }
         }
         self
+    }
+
+    /// Like [`Self::stop`] without `remove`, but the network keeps running. Returns it if it has started.
+    pub async fn stop_except_network(self) -> Option<KeptNetwork> {
+        let quiesced = self.quiesce().await;
+        let running = quiesced.running.lock().await.take();
+        if let Some(running) = running {
+            running.stop().await;
+        }
+        KeptNetwork::new(&quiesced.channels, quiesced.feeds.clone())
     }
 
     /// Stops everything except the containers. With `remove`, also removes kernel objects and local networks;

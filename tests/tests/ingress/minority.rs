@@ -125,5 +125,21 @@ fn last_node_serves_all_requests(fixture: &Fixture) -> Result<()> {
         client::count_by_host(&replies).with_context(|| format!("through {host}"))?;
     }
     swarm::responding_hosts(last, &own.name, "http://spread/", 20)?;
+    recovery_keeps_the_address(fixture, address)?;
+    fixture.wait_for_response(address, port)
+}
+
+fn recovery_keeps_the_address(fixture: &Fixture, address: &str) -> Result<()> {
+    let last = fixture.node(1);
+    let before = entry(last, address)?;
+    last.docker_ok(&["swarm", "init", "--force-new-cluster"])?;
+    let (after, _) = until("an active node with a majority", DEFAULT_TIMEOUT, || {
+        let now = entry(last, address)?;
+        Ok((now.active_node.is_some() && now.reason.as_deref() != Some(NO_MAJORITY)).then_some(now))
+    })?;
+    ensure!(
+        after.since == before.since,
+        "the address was released: {before:?}, {after:?}"
+    );
     Ok(())
 }

@@ -58,6 +58,7 @@ fn salvage_membership(daemon: &Daemon) -> Option<StartParams> {
         data_path_address: address,
         description: None,
         desired,
+        network: None,
     })
 }
 

@@ -12,12 +12,12 @@ use skep_orchestrator::authorization;
 
 use super::errors::{error, not_in_a_swarm};
 use super::swarm_reconnect::{AddressBackup, update_cached_address};
-use super::{Daemon, MemberGuard, resume_after_restart};
+use super::{Daemon, MemberGuard, State, resume_after_restart};
 use crate::member::StartParams;
 use crate::state::MemberChannels;
 
 impl Daemon {
-    /// Restarts this node as the only manager. Containers and forwarding keep running meanwhile. On error,
+    /// Restarts this node as the only manager. Containers and the network keep running meanwhile. On error,
     /// the stored membership is resumed with its old addresses.
     pub(super) async fn force_new_cluster(
         &self,
@@ -45,17 +45,21 @@ impl Daemon {
         };
         let (_, addresses) = self.own_addresses(member.channels(), unlock_key.as_ref(), &options, None)?;
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
-        self.suspend(member).await;
+        let network = member.stop_except_network().await;
+        self.state.send_replace(State::Pending);
         let backup = AddressBackup::load(&self.context.state_dir);
         match self.restart_as_sole_manager(addresses, unlock_key.clone()).await {
-            Ok(start) => {
+            Ok(mut start) => {
+                if let Some(network) = network {
+                    start.network = network.reuse(&start.desired, &self.context.state_dir).await;
+                }
                 let node_id = start.identity.node_id.clone();
                 self.start_member_and_wait(start, slot).await;
                 Ok(node_id.into())
             }
             Err(failure) => {
                 backup.restore(&self.context.state_dir);
-                resume_after_restart::resume_membership(self, unlock_key, &mut slot).await;
+                resume_after_restart::resume_with_network(self, unlock_key, network, &mut slot).await;
                 Err(failure)
             }
         }

@@ -119,6 +119,7 @@ impl Daemon {
             data_path_address: addresses.data_path,
             description: Some(description),
             desired: DesiredState::default(),
+            network: None,
         };
         self.start_member_and_wait(start, slot).await;
         Ok(node_id.into())
@@ -235,6 +236,7 @@ async fn join(
         data_path_address: addresses.data_path,
         description: Some(description),
         desired: DesiredState::default(),
+        network: None,
     };
     daemon.start_member_and_wait(start, slot).await;
     Ok(())

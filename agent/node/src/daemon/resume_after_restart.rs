@@ -14,7 +14,7 @@ use skep_model::desired_state::DesiredState;
 use super::errors::error;
 use super::{Daemon, MANAGER_START_TIMEOUT, State, damaged_state, stored_addresses};
 use crate::io::assignment_cache::AssignmentCache;
-use crate::member::{Member, StartParams};
+use crate::member::{KeptNetwork, Member, StartParams};
 
 /// Resumes the stored membership. The node acts on its cached assignments at once. If the node is a manager,
 /// the manager starts concurrently, and a failed start is retried forever. A locked manager waits for its
@@ -27,7 +27,21 @@ pub async fn resume(daemon: &Arc<Daemon>) {
 
 /// See [`resume`]. `unlock` is the key for a locked manager.
 pub(super) async fn resume_membership(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &mut Option<Member>) {
-    let Err(error) = try_resume_membership(daemon, unlock, slot).await else {
+    resume_with_network(daemon, unlock, None, slot).await;
+}
+
+/// Like [`resume_membership`], with the network of the previous membership.
+pub(super) async fn resume_with_network(
+    daemon: &Daemon,
+    unlock: Option<UnlockKey>,
+    mut network: Option<KeptNetwork>,
+    slot: &mut Option<Member>,
+) {
+    let resumed = try_resume_membership(daemon, unlock, &mut network, slot).await;
+    if let Some(unused) = network {
+        unused.stop().await;
+    }
+    let Err(error) = resumed else {
         return;
     };
     match (error, Identity::stored_node_id(&daemon.context.state_dir)) {
@@ -48,7 +62,7 @@ pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
         return Err(error(409, "swarm is not locked"));
     }
     let failed = |text: String| error(500, format!("swarm component could not be started: {text}"));
-    match try_resume_membership(daemon, Some(key), &mut slot).await {
+    match try_resume_membership(daemon, Some(key), &mut None, &mut slot).await {
         Ok(()) => {}
         Err(RunError::Locked) => {
             return Err(error(401, "swarm could not be unlocked: invalid key provided"));
@@ -72,6 +86,7 @@ pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
 async fn try_resume_membership(
     daemon: &Daemon,
     unlock: Option<UnlockKey>,
+    network: &mut Option<KeptNetwork>,
     slot: &mut Option<Member>,
 ) -> Result<(), RunError> {
     let state_dir = &daemon.context.state_dir;
@@ -82,7 +97,10 @@ async fn try_resume_membership(
     let mut desired = AssignmentCache::new(state_dir).load(&identity.node_id);
     stored_addresses::update_addresses(&daemon.context, &mut member_info, &mut desired).await;
     tracing::info!(node = %identity.node_id, index = desired.index, items = desired.assignments.len(), "resume");
-    let start = start_params(member_info, identity, None, unlock, desired);
+    let mut start = start_params(member_info, identity, None, unlock, desired);
+    if let Some(network) = network.take() {
+        start.network = network.reuse(&start.desired, state_dir).await;
+    }
     daemon.start_member(start, slot);
     Ok(())
 }
@@ -126,6 +144,7 @@ pub(super) fn start_params(
         // The first node status has no description. The session sends one once the Docker Engine responds.
         description: None,
         desired,
+        network: None,
     }
 }
 

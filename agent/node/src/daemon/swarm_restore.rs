@@ -58,6 +58,7 @@ impl Daemon {
             data_path_address: host.data_path_address,
             description: Some(host.description),
             desired: DesiredState::default(),
+            network: None,
         };
         self.start_member_and_wait(start, slot).await;
         Ok(host.manager_address)

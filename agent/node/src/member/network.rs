@@ -42,10 +42,16 @@ impl Channels {
     }
 }
 
+/// The channels from which the network reads. They must live as long as the network.
+#[derive(Clone, Default)]
+pub struct Feeds {
+    desired: watch::Sender<DesiredNetworkState>,
+    identity: watch::Sender<TlsIdentity>,
+}
+
 /// Runs until it is dropped. `is_new` means that the node has just joined.
-pub async fn run(context: AgentContext, channels: Channels, is_new: bool) {
-    let feed = watch::Sender::new(DesiredNetworkState::default());
-    let tls_identity = watch::Sender::new(TlsIdentity::default());
+pub async fn run(context: AgentContext, channels: Channels, feeds: Feeds, is_new: bool) {
+    let (feed, tls_identity) = (feeds.desired, feeds.identity);
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
     context.driver.set_startup_error(None);
     let mut identity = channels.identity.clone();

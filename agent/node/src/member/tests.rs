@@ -65,6 +65,7 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         advertise: String::new(),
         data_path_address: String::new(),
         description: None,
+        network: None,
         desired: DesiredState {
             assignments: Arc::new(items),
             ..DesiredState::default()

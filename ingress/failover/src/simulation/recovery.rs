@@ -41,6 +41,28 @@ fn survivor_takes_the_address_and_keeps_it_when_stale_nodes_boot() {
 }
 
 #[test]
+fn holder_without_a_majority_keeps_the_address() {
+    for seed in seeds(4) {
+        let mut sim = settled(seed, 3, &NODES, &NODES);
+        sim.allows_minority = true;
+        sim.set(1, State::Dead);
+        sim.set(2, State::Dead);
+        sim.until_held_by(&[3], ms(6500));
+        let start = sim.now;
+        // The lost nodes remain observers until the managers find them down.
+        sim.lease.stale_nodes = NODES.to_vec();
+        sim.commit(&NODES, &NODES);
+        sim.inform(3);
+        sim.run(ms(2000));
+        recover(&mut sim, &[3]);
+        sim.run(ms(2000));
+        sim.allows_minority = false;
+        sim.run(ms(1000));
+        assert_eq!(sim.longest_gap(start), ms(0), "seed {seed}");
+    }
+}
+
+#[test]
 fn nobody_claims_while_a_stale_majority_answers() {
     let nodes = [1, 2, 3, 4, 5];
     for seed in seeds(3) {
