@@ -328,7 +328,8 @@ impl Startup {
         let run_dir = self.config.run_dir.clone();
         let keys = KeyFile::new(&self.config.state_dir);
         let (key_rotations, rotation_requests) = mpsc::channel(1);
-        let state = self.spawn_with(|this, state| {
+        let state = self.spawn_with(|this, state: watch::Sender<tunnel::State>| {
+            state.send_replace(tunnel::State::initial(&this.desired.borrow().assignments));
             tunnel::run(tunnel::Setup {
                 self_index: this.config.self_index,
                 context: devices::DeviceContext {

@@ -92,14 +92,29 @@ fn end_tunnel(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the keys under UDP traffic. No datagram may be lost.
+/// Replaces the keys of the task's node.
 fn new_keys(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
     let node = fixture.node(task.node);
     let keys = || node.skep(&["net", "tunnel"]);
     let before = keys()?;
+    check_without_loss(fixture, task, || {
+        node.skep(&["net", "rekey"])?;
+        ensure!(keys()? != before, "the keys are the old ones: {before}");
+        Ok(())
+    })
+}
+
+/// Runs `work` while the task sends UDP traffic to its service. No datagram may be lost.
+fn check_without_loss(
+    fixture: &Fixture,
+    task: &TaskContainer,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let node = fixture.node(task.node);
+    let target = format!("{}:80", swarm::virtual_ip(fixture.node(1), "safe", "closed")?);
     let arguments = [
         "udp",
-        "safe:80",
+        &target,
         "--count",
         "800",
         "--interval-ms",
@@ -108,8 +123,7 @@ fn new_keys(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
         "5000",
     ];
     let load = node.start_inside(&task.id, &arguments)?;
-    node.skep(&["net", "rekey"])?;
-    ensure!(keys()? != before, "the keys are the old ones: {before}");
+    work()?;
     let replies = load.finish()?;
     let lost = replies.iter().filter(|reply| !reply.ok).count();
     ensure!(
@@ -191,7 +205,11 @@ fn encrypted_network_leaks_no_cleartext(fixture: &Fixture) -> Result<()> {
     ensure!(none == 0, "{none} responses were in cleartext");
 
     let none = count_cleartext(fixture, "an agent restarts", || {
-        fixture.node(2).restart_agent()?;
+        let other = tasks
+            .iter()
+            .find(|task| task.node != 2)
+            .context("no other task")?;
+        check_without_loss(fixture, other, || fixture.node(2).restart_agent().map(drop))?;
         // DNS starts a moment after the agent's socket.
         until("names again", DEFAULT_TIMEOUT, || {
             check_from_all_tasks(fixture, "safe", &tasks).map(Some)

@@ -132,7 +132,11 @@ fn check_tunnel_keys(state: &ClusterState, stored: &[TunnelKey], node: &mut Node
         let mut keys = members.flat_map(tunnel_keys);
         !key.public_key.is_empty() && keys.any(|other| other.public_key == key.public_key)
     };
-    let reported = tunnel_keys(node);
+    // A starting agent reports no keys. Its tunnel is still running, so the other nodes must keep the peer.
+    let reported = match tunnel_keys(node) {
+        [] => stored,
+        keys => keys,
+    };
     let first = reported.iter().take(MAX_TUNNEL_KEYS);
     let accepted = first.filter(|&key| stored.contains(key) || !is_taken(key));
     let accepted: Vec<TunnelKey> = accepted.cloned().collect();

@@ -193,6 +193,19 @@ fn copied_and_surplus_wireguard_keys_are_left_out() {
 }
 
 #[test]
+fn a_report_without_wireguard_keys_keeps_the_stored_ones() {
+    let keys = vec![TunnelKey {
+        slot: 0,
+        public_key: vec![1; 32],
+    }];
+    let mut world = swarm();
+    describe(&mut world, "n1", |d| d.tunnel_keys.clone_from(&keys));
+    describe(&mut world, "n1", |d| d.tunnel_keys.clear());
+    let description = world.state.nodes["n1"].description.clone();
+    assert_eq!(description.unwrap().tunnel_keys, keys);
+}
+
+#[test]
 fn a_container_with_the_name_of_a_service_is_reported() {
     let mut world = swarm();
     let spec = NetworkSpec {

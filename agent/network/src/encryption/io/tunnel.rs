@@ -48,6 +48,18 @@ pub struct State {
     pub keys: Vec<TunnelKey>,
 }
 
+impl State {
+    /// The state before the devices are checked. It has the peers' addresses, because the devices of the
+    /// previous agent may still carry traffic.
+    pub fn initial(assignments: &Assignments) -> Self {
+        let peers = tunnel::peers(assignments);
+        Self {
+            addresses: Arc::new(tunnel::tunnel_addresses(assignments, &peers, &BTreeSet::new())),
+            ..Self::default()
+        }
+    }
+}
+
 /// A request to rotate the key pair. The response is `false` while a rotation is in progress, and an error if
 /// the new key cannot be saved.
 pub type RotationRequest = oneshot::Sender<Result<bool, FileError>>;
