@@ -21,7 +21,7 @@ pub fn checks(fixture: &Fixture) -> Result<()> {
     drop(switch);
     ensure!(
         output
-            .matches("test packets pass, but direct paths are off")
+            .matches("test packets passed while direct paths were off")
             .count()
             == 2,
         "{output}"

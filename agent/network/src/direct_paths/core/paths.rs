@@ -104,7 +104,7 @@ impl Path {
                 false,
                 "test packets are dropped by the network, or by the other node",
             ),
-            Outcome::Passed { is_on: false } => (false, "test packets pass, but direct paths are off"),
+            Outcome::Passed { is_on: false } => (false, "test packets passed while direct paths were off"),
             Outcome::Passed { is_on: true } if now < self.valid_until => (true, "test packets pass"),
             Outcome::Passed { is_on: true } => (false, "idle; the last test packets passed"),
         }
