@@ -41,7 +41,8 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         Condition::starting(name).with_findings(lacks_tasks(state, service_tasks, &slots, now), now)
     } else {
         let problem = crash.or_else(|| is_not_restarted(state, service_tasks, &slots, now));
-        confirm(state, name, &slots, now).with_findings(problem, now)
+        confirm(state, name, &slots, now)
+            .with_findings(problem.or_else(|| update_waits(name, &slots, now)), now)
     };
     Condition {
         progress: service_tasks.replaced().map_or(0, |count| 1 + count),
@@ -250,6 +251,21 @@ fn volume_on_down_node<'a>(
             is_down(node) && node.imported_role.is_none() && !has_open_move(state, &node.id)
         })
     })
+}
+
+/// Reports a `start-first` replacement that does not start. The service's counts do not show it, because the
+/// old task still runs.
+fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
+    let served = slots.iter().filter(|slot| slot.running().is_some());
+    let task = served.filter_map(Slot::live).find(|task| {
+        task.status.state() < TaskState::Running && now.saturating_sub(task.meta.created_at) >= START_PERIOD
+    })?;
+    let reason = match without_output(&task.status.err) {
+        "" => "a new task is still starting",
+        error => error,
+    };
+    let text = format!("the update of service {name} waits: {reason}");
+    Some(Finding::warning("update", text, advice(name, Some(task))))
 }
 
 fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {

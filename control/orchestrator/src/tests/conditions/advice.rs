@@ -41,6 +41,17 @@ fn a_rollback_is_advised_only_to_a_spec_that_has_not_failed() {
 }
 
 #[test]
+fn a_replacement_that_finds_no_node_is_reported() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 1 --order start-first;settle");
+    swarm.run("service update web --constraint node.id==n9;plan;plan");
+    assert_eq!(swarm.texts(), [""; 0]);
+    swarm.run("advance 301");
+    let texts = swarm.texts().concat();
+    assert!(texts.contains("the update of service web waits"), "{texts}");
+}
+
+#[test]
 fn the_log_is_advised_only_for_a_task_that_has_run() {
     for (options, start) in [
         ("--replicas 1", "plan"),
