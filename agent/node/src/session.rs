@@ -284,7 +284,8 @@ impl Session {
     /// they allow a task to be stopped.
     async fn acknowledge(&mut self, client: &SessionHandle) -> Result<(), String> {
         let applied = *self.channels.applied.borrow();
-        if !self.connected || applied <= self.acknowledged {
+        // The index can decrease, because a recovery of the swarm may use an older log.
+        if !self.connected || applied == self.acknowledged {
             return Ok(());
         }
         self.acknowledged = applied;

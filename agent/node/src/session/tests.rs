@@ -251,6 +251,15 @@ async fn a_new_session_repeats_what_the_old_session_may_have_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lower_index_is_acknowledged_too() {
+    let (node, mut client) = Node::with_task().await;
+    node.channels.applied.send_replace(9);
+    assert_eq!(client.sent_messages().await, ["applied 9"]);
+    node.channels.applied.send_replace(2);
+    assert_eq!(client.sent_messages().await, ["applied 2"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_report_is_sent_again_until_the_managers_show_it() {
     let (node, mut client) = Node::with_task().await;
     node.observe(Running, false);
