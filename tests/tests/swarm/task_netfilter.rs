@@ -156,7 +156,7 @@ impl Tasks<'_> {
         plain.resolves("plain", plain.vip)?;
         plain.node.without_dockerd(|| {
             plain.resolves("plain", plain.vip)?;
-            let output = self.custom.dig("+noshort", OUTSIDE_NAME)?;
+            let output = self.custom.dig("+noshort +comments", OUTSIDE_NAME)?;
             ensure!(output.stdout.contains("SERVFAIL"), "{output}");
             Ok(())
         })?;
