@@ -220,7 +220,8 @@ networks: {back: {internal: true}}",
     read_only: true
     cap_drop: [ALL]
     security_opt: [no-new-privileges]
-    ulimits: {nofile: {soft: 500, hard: 600}}
+    # runc sometimes raises a soft limit of open files to the hard one.
+    ulimits: {nofile: 600, core: {soft: 512000, hard: 614400}}
     sysctls: {net.core.somaxconn: 777}
     tmpfs: [/tmp, '/cache:size=1m,mode=1770']
     shm_size: 8m
@@ -240,7 +241,7 @@ configs: {inline: {content: text}}",
         probes: &[
             (
                 Service("limited"),
-                "id; pwd; cat /proc/1/comm; ulimit -Sn; ulimit -Hn",
+                "id; pwd; cat /proc/1/comm; ulimit -n; ulimit -Sc; ulimit -Hc",
             ),
             (
                 Service("limited"),
