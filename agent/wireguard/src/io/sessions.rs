@@ -100,7 +100,7 @@ impl Sessions {
                 })
             });
             session.peer = peer.clone();
-            // As in the kernel, the address is taken away from a peer that had it before.
+            // As in the kernel's WireGuard, an address has one peer, so its previous peer loses it.
             if let Some(previous) = self.by_address.insert(peer.address, *key)
                 && let Some(previous) = self.peers.get_mut(&previous)
             {

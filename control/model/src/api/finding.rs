@@ -48,7 +48,7 @@ pub enum Health {
     Degraded,
     /// The worst finding is an error.
     Failing,
-    /// Nothing is known to fail, but evidence is missing. Also a value of a newer agent.
+    /// Nothing is known to fail, but evidence is missing. Unrecognized states also decode to this one.
     #[default]
     #[serde(other)]
     Unknown,

@@ -59,7 +59,7 @@ pub fn condition(
             }
         }
     };
-    // One finding about the runs is enough, and a result says more than a run in progress.
+    // A run in progress is checked only if the earlier runs have caused no finding.
     let is_open = condition.is_healthy() && !is_idle;
     let in_progress = || {
         job_has_no_node(state, service_tasks)

@@ -21,7 +21,7 @@ const CLAIM_PERIOD: Nanos = 10 * SECOND;
 const START_OBSERVERS: &str =
     "start one of its owners and most of its observers, and check that they reach each other";
 
-/// What the nodes that are up have reported.
+/// The enforcement failures that live nodes report, and whether a report is missing.
 struct Enforcement<'a> {
     failures: Vec<(&'a Node, &'a Unenforced)>,
     /// A node whose report is missing.

@@ -26,7 +26,7 @@ const CLIENTS: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1
 const SUBNET_V6: IpNet =
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xdb8, 0, 0, 0, 0, 0)), 64);
 
-/// One test of one kind of traffic. It passes if all its packets return.
+/// A round of test packets for one kind of traffic to a peer. The round passes if all packets return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Round {
     /// `sender` and `receiver` are node indexes.

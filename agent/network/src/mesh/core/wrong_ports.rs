@@ -28,7 +28,7 @@ pub fn is_checked(task: &TaskAssignment) -> bool {
         })
 }
 
-/// What the checks of one task have found so far.
+/// The results of the checks of one task's listening ports.
 #[derive(Default)]
 pub struct History {
     has_listened: bool,

@@ -24,7 +24,7 @@ pub struct Incremental {
     index: ServiceIndex,
     /// The keys that have become stale since the last call of [`Self::tables`]. `None` means all keys.
     stale_members: Option<Keys>,
-    /// The same for [`Self::dns`].
+    /// The keys that have become stale since the last call of [`Self::dns`]. `None` means all keys.
     stale_names: Option<Keys>,
     members: Members,
     nodes: Option<KnownNodes>,
