@@ -419,6 +419,7 @@ impl Startup {
             unreachable: probes.probe.unreachable.clone(),
             withdrawn: probes.probe.withdrawn.clone(),
             tunnel: tunnel.state.clone(),
+            dsr: probes.spoof_test.clone(),
             locals: self.driver.connected_endpoints(),
             firewall: self.spawn_with(|_, status| watcher::run(status, ingress_address)),
             ipsec: PolicyEvents::subscribe(),

@@ -31,6 +31,23 @@ pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
     }
 }
 
+/// Says why mode `dsr` does not work, if a node's test has failed. The nodes test only while a service with
+/// published ports has that mode.
+pub fn dsr_failure(state: &ClusterState) -> Option<String> {
+    let mut described = state
+        .ready_nodes()
+        .filter_map(|n| Some((n, n.description.as_ref()?)));
+    let (node, description) = described.find(|(_, d)| d.dsr() == Dsr::Dropped)?;
+    let detail = match description.dsr_text.as_str() {
+        "" => String::new(),
+        text => format!(": {text}"),
+    };
+    Some(format!(
+        "the network drops packets with another node's source address (seen by node {}{detail})",
+        node_name(node)
+    ))
+}
+
 /// Parses the service's address label and drops the prefix length. If the label is invalid, the error is the
 /// label's value.
 pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {

@@ -7,6 +7,7 @@
 mod allow_list;
 mod deny_list;
 mod dns_zones;
+mod dsr_check;
 mod ecmp;
 mod failover;
 mod failure_detection;
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
     let five: Vec<suite::Test<Fixture>> = [
         fixture::TESTS,
         modes::TESTS,
+        dsr_check::TESTS,
         allow_list::TESTS,
         deny_list::TESTS,
         dns_zones::TESTS,

@@ -1,5 +1,5 @@
 //! Tests the labels `skep.ingress.mode` (mesh, local, dsr) and `skep.ingress.floating-ip`, and ports in host
-//! mode. Also checks the errors for invalid values, and for networks on which dsr does not work.
+//! mode. Also checks the errors for invalid values.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,10 +24,6 @@ pub const TESTS: &[Test<Fixture>] = &[
     slow(
         "a_direct_reply_does_not_pass_the_entry_node",
         a_direct_reply_does_not_pass_the_entry_node,
-    ),
-    slow(
-        "direct_replies_are_refused_where_the_network_drops_them",
-        direct_replies_are_refused_where_the_network_drops_them,
     ),
     gate(
         "host_port_preserves_client_address",
@@ -205,50 +201,16 @@ fn a_direct_reply_does_not_pass_the_entry_node(fixture: &Fixture) -> Result<()> 
     let (sent, got) = download(fixture, entry, 8088)?;
     println!("    mesh: the client got {got} bytes, the entry node sent {sent}");
     ensure!(sent > got / 2);
-    let (sent, got) = download(fixture, entry, 8089)?;
-    println!("    dsr: the client got {got} bytes, the entry node sent {sent}");
-    ensure!(sent < got / 2);
-    fixture.remove(&["through", "direct"])
-}
-
-fn direct_replies_are_refused_where_the_network_drops_them(fixture: &Fixture) -> Result<()> {
-    let manager = fixture.leader()?;
-    let create = [
-        "service",
-        "create",
-        "--quiet",
-        "--detach",
-        "--name",
-        "direct",
-        "--replicas",
-        "0",
-        "--publish",
-        "8089:80",
-        "--label",
-        "skep.ingress.mode=dsr",
-        "skep-test",
-    ];
-    fixture.node(4).filter_sources(true)?;
-    let refused = until("a refusal of dsr", DEFAULT_TIMEOUT, || {
-        let output = manager.docker(&create)?;
-        if output.success() {
-            manager.docker_ok(&["service", "rm", "direct"])?;
-            return Ok(None);
-        }
-        output.refused().map(Some)
-    });
-    fixture.node(4).filter_sources(false)?;
-    let (error, took) = refused?;
-    println!("    after {took:.1?}: {error}");
-    for words in ["dsr does not work in this swarm", "from node4 do not arrive"] {
-        ensure!(error.contains(words), "{error}");
-    }
-    // Once the filter is gone, dsr is allowed again without any restart.
-    let (_, took) = until("dsr to be allowed again", DEFAULT_TIMEOUT, || {
-        manager.docker_ok(&create).map(Some)
+    // Replies pass the entry node until the nodes have tested the network. No session may fail meanwhile.
+    let (result, _) = until("direct replies", DEFAULT_TIMEOUT, || {
+        Ok(match download(fixture, entry, 8089) {
+            Ok((sent, got)) if sent >= got / 2 => None,
+            result => Some(result),
+        })
     })?;
-    println!("    allowed {took:.1?} after the filter went");
-    fixture.remove(&["direct"])
+    let (sent, got) = result?;
+    println!("    dsr: the client got {got} bytes, the entry node sent {sent}");
+    fixture.remove(&["through", "direct"])
 }
 
 fn host_port_preserves_client_address(fixture: &Fixture) -> Result<()> {

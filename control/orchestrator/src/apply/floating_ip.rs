@@ -259,25 +259,13 @@ pub fn check_labels(
     }
     crate::network::container_routers::check_service(state, spec, old)?;
     let was_dsr = old.is_some_and(|old| mode_of(old) == Ok(IngressMode::Dsr));
-    if mode_of(spec) == Ok(IngressMode::Dsr) && !was_dsr {
-        check_dsr(state)?;
+    if mode_of(spec) == Ok(IngressMode::Dsr)
+        && !was_dsr
+        && let Some(reason) = floating_ip::dsr_failure(state)
+    {
+        return Err(failed_precondition(format!(
+            "{MODE_LABEL}=dsr does not work in this swarm: {reason}; use mesh"
+        )));
     }
     Ok(())
-}
-
-fn check_dsr(state: &ClusterState) -> Result<(), Rejection> {
-    let mut described = state
-        .ready_nodes()
-        .filter_map(|n| Some((n, n.description.as_ref()?)));
-    let Some((node, description)) = described.find(|(_, d)| d.dsr() == Dsr::Dropped) else {
-        return Ok(());
-    };
-    let detail = match description.dsr_text.as_str() {
-        "" => String::new(),
-        text => format!(": {text}"),
-    };
-    Err(failed_precondition(format!(
-        "{MODE_LABEL}=dsr does not work in this swarm: the network drops packets with another node's source address (seen by node {}{detail}); use mesh",
-        node_name(node)
-    )))
 }

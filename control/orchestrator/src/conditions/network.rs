@@ -10,7 +10,7 @@ use skep_model::*;
 
 use super::evidence::Evidence;
 use super::{backends, nodes};
-use crate::floating_ip::format_ip;
+use crate::floating_ip::{MODE_LABEL, dsr_failure, format_ip, mode_of};
 use crate::network::encryption::is_encrypted;
 use crate::network::policy;
 use crate::state::{ClusterState, node_name};
@@ -80,19 +80,45 @@ pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Conditi
         .filter(|service| !service.ports.is_empty())
     {
         let without_task = backends::without_task(state, service, now);
+        let dropped = dsr_is_dropped(state, service);
+        let mut reporting = Reporting::Everywhere;
         all.extend(service.ports.iter().map(|port| {
             let protocol = port.protocol().as_str();
             let object = format!("{}:{}/{protocol}", service.spec.name, port.published_port);
-            match &without_task {
+            let condition = match &without_task {
                 Some(condition) => Condition {
-                    object,
+                    object: object.clone(),
                     ..condition.clone()
                 },
                 None => enforcement.condition(&object, |unenforced| unenforced.has_port(port)),
+            };
+            let is_failing = matches!(condition.state, State::Failing { .. });
+            match &dropped {
+                // Only the first port reports the finding, because it is the same for all of them.
+                Some(finding) if port.publish_mode() == PublishMode::Ingress && !is_failing => {
+                    Condition::failing(&object, finding.clone(), now)
+                        .reported(std::mem::replace(&mut reporting, Reporting::ByCause))
+                }
+                _ => condition,
             }
         }));
     }
     all
+}
+
+/// Reports a service in mode `dsr` on a network that drops direct replies.
+fn dsr_is_dropped(state: &ClusterState, service: &Service) -> Option<Finding> {
+    if mode_of(&service.spec) != Ok(IngressMode::Dsr) {
+        return None;
+    }
+    let name = &service.spec.name;
+    let reason = dsr_failure(state)?;
+    let text = format!("service {name} has mode dsr, but replies through the entry node: {reason}");
+    let advice = Advice::new(
+        "turn off the network's source address checks; or set the mode back, also in the stack file",
+        format!("docker service update --detach --label-add {MODE_LABEL}=mesh {name}"),
+    );
+    Some(Finding::warning("dsr", text, advice))
 }
 
 pub fn encryption(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {

@@ -2,6 +2,7 @@
 //! evidence is missing. Also tests that routine events are not reported.
 
 mod advice;
+mod dsr;
 mod floating_ips;
 mod missing_evidence;
 mod no_task;

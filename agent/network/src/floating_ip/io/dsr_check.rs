@@ -1,6 +1,6 @@
 //! Tests mode `dsr` by exchanging datagrams that have another node's source address. Contains the warning
 //! "packets with another node's source address ... do not arrive". `floating_ip/core/dsr_check.rs` decides
-//! when the datagrams count as dropped.
+//! when the test runs, and when the datagrams count as dropped.
 //!
 //! The test must show only whether the network drops these datagrams, but the node's own network stack might
 //! drop them, too (rp_filter). So the data plane takes them off the uplink before the stack sees them.
@@ -21,7 +21,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::DesiredNetworkState;
-use crate::floating_ip::core::dsr_check::{DsrDetector, SEND_INTERVAL, build_packet, verify_packet};
+use crate::floating_ip::core::dsr_check::{
+    Datagram, DsrDetector, SEND_INTERVAL, build_packet, expected_senders, is_requested, verify_packet,
+};
 use crate::floating_ip::core::status::node_name;
 use crate::peers::core::peer_addresses;
 use crate::peers::core::probes::probe_keys;
@@ -37,12 +39,14 @@ pub enum DsrCheckError {
     Receive(#[from] DatapathError),
 }
 
-/// The test's result, which goes into the node's description.
+/// The test's result, for the node's description and the data plane.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DsrStatus {
     pub dsr: Dsr,
     /// Names the nodes whose packets are dropped.
     pub text: String,
+    /// Whether this node may reply directly. Otherwise, it replies through the entry node.
+    pub is_allowed: bool,
 }
 
 /// The task's inputs and output.
@@ -60,6 +64,7 @@ pub async fn run(mut setup: Setup) {
     loop {
         if let Err(error) = watch_and_send(&mut setup).await {
             tracing::warn!(error = %chain(&error), "whether dsr would work is not known");
+            publish(&setup.status, DsrStatus::default());
             sleep(RETRY_DELAY).await;
         }
     }
@@ -77,17 +82,34 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
         let assignments = setup.desired.borrow().assignments.clone();
         let keys = probe_keys(&assignments);
         while let Some(packet) = setup.received.take()? {
-            if let Some(node) = keys.open(|key| verify_packet(key, setup.self_index, &packet)) {
-                detector.record_packet(node, now);
+            if let Some(datagram) = keys.open(|key| verify_packet(key, setup.self_index, &packet)) {
+                detector.record_packet(datagram, now);
             }
         }
-        let responsive = &responsive_nodes(setup) & &partners(&assignments, setup.self_index);
-        let (verdict, missing) = detector.evaluate(&responsive, now);
-        publish(&setup.status, dsr_status(&assignments, verdict, &missing));
+        if !is_requested(&assignments) {
+            detector = DsrDetector::default();
+            publish(&setup.status, DsrStatus::default());
+            continue;
+        }
+        let partners = partners(&assignments, setup.self_index);
+        let responsive = &responsive_nodes(setup) & &partners;
+        let senders = expected_senders(&assignments, &responsive);
+        let (verdict, missing) = detector.evaluate(&senders, now);
+        let status = DsrStatus {
+            dsr: verdict,
+            text: describe(&assignments, verdict, &missing),
+            // A swarm without partners cannot be tested, so the label alone decides.
+            is_allowed: partners.is_empty() || detector.is_acknowledged(&senders, now),
+        };
+        publish(&setup.status, status);
         let Some(key) = keys.signing_key() else { continue };
         for (to, address) in peers(&assignments).filter(|(node, _)| responsive.contains(node)) {
             let source = spoofed_source(&assignments, setup.self_index, to).unwrap_or(address);
-            let packet = build_packet(key, (setup.self_index, source), (to, address), DEFAULT_PORT);
+            let datagram = Datagram {
+                sender: setup.self_index,
+                is_ack: detector.receives_from(to, now),
+            };
+            let packet = build_packet(key, (datagram, source), (to, address), DEFAULT_PORT);
             let target = SocketAddr::from((address, 0));
             if let Err(error) = outgoing.send_to(&packet, &target.into()) {
                 tracing::debug!(error = %chain(&error), node = to, "send a packet with a foreign source");
@@ -113,16 +135,15 @@ fn responsive_nodes(setup: &Setup) -> BTreeSet<u32> {
         .collect()
 }
 
-fn dsr_status(assignments: &Assignments, verdict: Dsr, missing: &BTreeSet<u32>) -> DsrStatus {
+fn describe(assignments: &Assignments, verdict: Dsr, missing: &BTreeSet<u32>) -> String {
     let names: Vec<String> = missing.iter().map(|&node| node_name(assignments, node)).collect();
-    let text = match verdict {
+    match verdict {
         Dsr::Dropped => format!(
             "packets with another node's source address from {} do not arrive",
             names.join(", ")
         ),
         Dsr::Unknown | Dsr::Works => String::new(),
-    };
-    DsrStatus { dsr: verdict, text }
+    }
 }
 
 fn peers(assignments: &Assignments) -> impl Iterator<Item = (u32, Ipv4Addr)> {

@@ -146,6 +146,13 @@ fn flags(service: &PublishedServiceAssignment) -> u32 {
     flags
 }
 
+/// Makes the ports in mode `dsr` reply through the entry node.
+pub fn suspend_dsr(tables: &mut Tables) {
+    for entry in tables.published.iter_mut().chain(&mut tables.published_v6) {
+        entry.flags &= !published::DSR;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -44,6 +44,8 @@ pub enum Input {
     TunnelAddresses,
     /// Whether the host has rules in `DOCKER-USER`.
     DockerUser,
+    /// Whether this node may reply directly in mode `dsr`.
+    DsrAllowed,
 
     // Values that steps write.
     /// The host's interfaces and routes. Every reading counts as a change: an equal reading may mean that a
@@ -177,7 +179,7 @@ pub const STEPS: &[StepSpec] = &[
         .writes(&[IpsecPolicies]),
     step(Step::Tables, "the data plane's tables")
         .reads(&[
-            Assignments, Health, Endpoints, TunnelAddresses, DockerUser, Mtu,
+            Assignments, Health, Endpoints, TunnelAddresses, DockerUser, DsrAllowed, Mtu,
             Uplinks, OccupiedPorts, Placements, Gwbridge, ForwardedPorts, IpsecPolicies,
         ])
         .writes(&[Tables]),

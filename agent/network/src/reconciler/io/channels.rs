@@ -17,6 +17,7 @@ use crate::datapath::io::queries::Query;
 use crate::encryption::io::tunnel;
 use crate::firewall::io::watcher::FirewallStatus;
 use crate::floating_ip::LocalFloatingIps;
+use crate::floating_ip::io::dsr_check::DsrStatus;
 use crate::gateway::core::config::GatewayInput;
 use crate::ipsec::io::xfrm::PolicyEvents;
 use crate::{DesiredNetworkState, NetworkError};
@@ -45,6 +46,7 @@ pub struct Sources {
     /// Hashes of the tasks that each node reports as ended, by node index.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
     pub tunnel: watch::Receiver<tunnel::State>,
+    pub dsr: watch::Receiver<DsrStatus>,
     pub locals: watch::Receiver<Arc<Endpoints>>,
     pub firewall: watch::Receiver<FirewallStatus>,
     pub ipsec: PolicyEvents,

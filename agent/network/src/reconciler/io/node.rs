@@ -141,6 +141,7 @@ impl Steps for NetworkReconciler {
                 Ok(()) = sources.unreachable.changed() => {}
                 Ok(()) = sources.withdrawn.changed() => {}
                 Ok(()) = sources.tunnel.changed() => {}
+                Ok(()) = sources.dsr.changed() => {}
                 Ok(()) = sources.locals.changed() => {}
                 Ok(()) = sources.floating_ip_problems.changed() => {}
                 Ok(()) = sources.ban_table.changed() => self.events.extend([Input::BanTableEvent]),
@@ -186,6 +187,8 @@ impl Steps for NetworkReconciler {
         values.ended_tasks.set(desired.ended_tasks, changed);
         let tunnel_addresses = sources.tunnel.borrow_and_update().addresses.clone();
         values.tunnel_addresses.set(tunnel_addresses, changed);
+        let is_dsr_allowed = sources.dsr.borrow_and_update().is_allowed;
+        values.is_dsr_allowed.set(is_dsr_allowed, changed);
         // `wait` marks the status as seen, because it must not miss the loss of the table.
         let docker_user = sources.firewall.borrow().docker_user;
         if let Some(docker_user) = docker_user {

@@ -26,6 +26,7 @@ use crate::gateway::core::internal_networks;
 use crate::ipsec::core::policies::{Selector, cover_a_peer};
 use crate::ipsec::io::xfrm;
 use crate::links::core::uplinks::{self, Uplinks};
+use crate::mesh::core::entries::suspend_dsr;
 use crate::overlay::core::entries::OverlayInputs;
 use crate::peers::core::probes;
 use crate::port_forwarding::core::mesh as forwarding;
@@ -300,6 +301,9 @@ impl NetworkReconciler {
         };
         let mut built = self.incremental.tables(assignments, &inputs);
         run.problems.extend(built.problems);
+        if !*values.is_dsr_allowed.read(run) {
+            suspend_dsr(&mut built.tables);
+        }
         if let Some(host) = values.forwarded_ports.read(run) {
             run.problems
                 .extend(forwarding::adapt(&mut built.tables.published, host));
