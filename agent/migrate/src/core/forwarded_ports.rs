@@ -89,10 +89,11 @@ pub fn plan_notes(state: &ClusterState) -> Vec<String> {
         for port in &service.ports {
             let remark = match transport(service, port) {
                 Err(reason) => format!("is not forwarded, because {reason}"),
-                Ok(_) if port.publish_mode() == PublishMode::Host => {
-                    "sees clients' addresses, so it is forwarded only between hosts in one layer-2 network"
-                        .to_string()
-                }
+                Ok(_) if port.publish_mode() == PublishMode::Host => format!(
+                    "sees clients' addresses, so it is forwarded only between hosts in one layer-2 network. \
+                     Hosts then send packets with foreign source addresses. If your provider forbids that, \
+                     give the service the label {LABEL}=false"
+                ),
                 Ok(_) if would_trust_hosts(state, service) => {
                     "is not forwarded once the service runs in Skep, because a route would take all clients for a host that it admits".to_string()
                 }
