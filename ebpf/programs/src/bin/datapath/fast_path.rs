@@ -32,6 +32,7 @@ use crate::maps::{
 use crate::scratch::{ENCAP_LEN, EncapBuffer};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, out_by_tunnel};
+use crate::unaligned;
 
 /// The offset of the inner IP header.
 const INNER: usize = L3 + ENCAP_LEN;
@@ -80,7 +81,7 @@ impl Frame {
     #[inline(always)]
     pub fn u32_be(&self, at: usize) -> u32 {
         // SAFETY: as above.
-        unsafe { ((self.begin + at) as *const u32).read_unaligned() }
+        unsafe { unaligned::read_u32((self.begin + at) as *const u8) }
     }
 }
 

@@ -52,6 +52,7 @@ mod task_selection;
 mod trace;
 mod transmit;
 mod transmit_vxlan;
+mod unaligned;
 mod uplink;
 mod verdict;
 mod vip;

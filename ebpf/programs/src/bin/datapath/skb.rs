@@ -17,7 +17,13 @@ use skep_ebpf_common::{Address, Outcome, Redirect};
 use skep_ebpf_programs::headers::ETHERTYPE_IPV6;
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 
+use crate::unaligned;
+
 pub struct Skb(*mut __sk_buff);
+
+/// A buffer on the stack that can be read word by word.
+#[repr(C, align(4))]
+struct Aligned<const N: usize>([u8; N]);
 
 #[inline(always)]
 fn check(result: i64) -> Result<(), AccessError> {
@@ -228,14 +234,14 @@ impl Packet for Skb {
     #[inline(always)]
     fn load<const N: usize>(&self, offset: usize) -> Result<[u8; N], AccessError> {
         if let Some(direct_access) = self.direct_access::<[u8; N]>(offset) {
-            return Ok(unsafe { direct_access.read_unaligned() });
+            return Ok(unsafe { unaligned::read(direct_access.cast()) });
         }
-        let mut bytes = MaybeUninit::<[u8; N]>::uninit();
+        let mut bytes = MaybeUninit::<Aligned<N>>::uninit();
         let result =
             unsafe { bpf_skb_load_bytes(self.0.cast(), offset as u32, bytes.as_mut_ptr().cast(), N as u32) };
         check(result)?;
         // SAFETY: the helper wrote N bytes.
-        Ok(unsafe { bytes.assume_init() })
+        Ok(unsafe { unaligned::read(bytes.as_ptr().cast()) })
     }
 
     #[inline(always)]
