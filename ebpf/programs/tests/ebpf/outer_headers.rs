@@ -1,9 +1,10 @@
 //! Tests the outer headers that the fast path adds to packets for another node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
+use std::time::Duration;
 
-use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use skep_ebpf_loader::*;
 
@@ -34,13 +35,25 @@ fn set_sysctl(lab: &Lab, name: &str, value: &str) {
     lab.nodes[0].space.run(write).expect(name);
 }
 
-/// Sends the frames from the first container, all on one CPU. Returns the encapsulated frames.
+/// Like [`send`], for frames that must take the fast path.
 fn encapsulate(lab: &mut Lab, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let sent = send(lab, frames);
+    for (inner, outer) in frames.iter().zip(&sent) {
+        assert_eq!(outer.len(), inner.len() + 50, "{outer:02x?}");
+    }
+    sent
+}
+
+/// Sends the frames from the first container, always on the same CPU. Returns the resulting frames.
+fn send(lab: &mut Lab, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let ifindex = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     lab.nodes[0].with(|datapath| {
+        let this_thread = Pid::from_raw(0);
+        let allowed = sched_getaffinity(this_thread).expect("this thread's CPUs");
+        let first = (0..CpuSet::count()).find(|cpu| allowed.is_set(*cpu) == Ok(true));
         let mut cpus = CpuSet::new();
-        cpus.set(sched_getcpu().expect("a CPU")).expect("a valid CPU");
-        sched_setaffinity(Pid::from_raw(0), &cpus).expect("pin this thread");
+        cpus.set(first.expect("a CPU")).expect("a valid CPU");
+        sched_setaffinity(this_thread, &cpus).expect("pin this thread");
         let mut sent = Vec::new();
         for bytes in frames {
             let packet = TestPacket {
@@ -50,7 +63,6 @@ fn encapsulate(lab: &mut Lab, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
                 repeat: 1,
             };
             let outcome = datapath.test_run(Program::Container, &packet).expect("run");
-            assert_eq!(outcome.bytes.len(), bytes.len() + 50, "{:?}", outcome.verdict);
             sent.push(outcome.bytes);
         }
         sent
@@ -93,8 +105,54 @@ fn streams_use_all_paths_of_a_multipath_route() {
         source_port,
         ..container_frame(HERE, FAR, UDP, 80)
     };
-    let frames: Vec<Vec<u8>> = (40_000..40_064).map(|port| frame(port).bytes()).collect();
-    let sent = encapsulate(&mut lab, &frames);
-    let next_hops: BTreeSet<&[u8]> = sent.iter().map(|outer| &outer[..6]).collect();
-    assert_eq!(next_hops.len(), 2, "{next_hops:02x?}");
+    let mut next_hops = |ports: &[u16]| -> BTreeMap<u16, Vec<u8>> {
+        let frames: Vec<Vec<u8>> = ports.iter().map(|port| frame(*port).bytes()).collect();
+        let macs = encapsulate(&mut lab, &frames)
+            .into_iter()
+            .map(|outer| outer[..6].to_vec());
+        ports.iter().copied().zip(macs).collect()
+    };
+    let mut ports: Vec<u16> = (40_000..40_256).collect();
+    let by_port = next_hops(&ports);
+    assert_eq!(BTreeSet::from_iter(by_port.values()).len(), 2, "{by_port:02x?}");
+    // There are more streams than cached routes. A stream's path must not depend on the streams before it.
+    ports.reverse();
+    assert_eq!(next_hops(&ports), by_port);
+}
+
+#[test]
+fn a_stream_follows_a_change_of_its_next_hop() {
+    /// One tick of a kernel with `CONFIG_HZ=100`, which is the lowest rate.
+    const TICK: Duration = Duration::from_millis(10);
+    let mut lab = lab();
+    let frames = [container_frame(HERE, FAR, UDP, 80).bytes()];
+    assert_eq!(encapsulate(&mut lab, &frames)[0][..6], [2, 0xaa, 0, 0, 0, 2]);
+    let peer = node_address(2);
+    let neighbour = format!("neigh replace {peer} lladdr 02:aa:00:00:00:03 dev eth0");
+    lab.nodes[0].space.ip(&neighbour);
+    std::thread::sleep(2 * TICK);
+    assert_eq!(encapsulate(&mut lab, &frames)[0][..6], [2, 0xaa, 0, 0, 0, 3]);
+}
+
+#[test]
+fn a_packet_above_the_route_mtu_takes_the_device_after_smaller_ones() {
+    let mut lab = lab();
+    let peer = node_address(2);
+    // For a forwarded packet, `bpf_fib_lookup` ignores a route's MTU unless it is locked.
+    let route = format!("route add {peer} dev eth0 mtu lock 1000");
+    lab.nodes[0].space.ip(&route);
+    let frames = [100, 1200, 800, 1200, 100].map(|length| {
+        let frame = Frame {
+            payload: vec![0; length],
+            ..container_frame(HERE, FAR, UDP, 80)
+        };
+        frame.bytes()
+    });
+    let sent = send(&mut lab, &frames);
+    let added: Vec<usize> = sent
+        .iter()
+        .zip(&frames)
+        .map(|(outer, inner)| outer.len() - inner.len())
+        .collect();
+    assert_eq!(added, [50, 0, 50, 0, 50]);
 }

@@ -12,8 +12,7 @@
 //! packet of any size. A client's packet in the routing mesh may have to be refused or forwarded, which is
 //! known only after decapsulation. It then gets its outer headers back, and goes through the device.
 
-use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
-use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_ktime_get_coarse_ns};
+use aya_ebpf::helpers::{bpf_get_hash_recalc, bpf_ktime_get_coarse_ns};
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{
     BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED, OVERLAY,
@@ -24,11 +23,11 @@ use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
-use crate::family::Family;
 use crate::maps::{
     BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, PROGRAMS, data_port_be, mesh_vni,
     mesh_vni_forwarded, setting,
 };
+use crate::next_hop::Stream;
 use crate::scratch::{ENCAP_LEN, EncapBuffer};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, out_by_tunnel};
@@ -296,28 +295,24 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
         return Verdict::UNDECIDED;
     };
     // SAFETY: the buffer is per CPU, and only one program uses it at a time.
-    let EncapBuffer { fib, head, sent, .. } = unsafe { &mut *buffer };
-    clear(fib);
-    fib.family = <u32 as Family>::NUMBER;
-    fib.l4_protocol = UDP;
-    fib.ifindex = skb.ifindex();
-    fib.__bindgen_anon_1.tot_len = max_wire_length;
-    fib.__bindgen_anon_3.ipv4_src = source_be;
-    fib.__bindgen_anon_4.ipv4_dst = remote.to_be();
-    // A multipath route may hash the ports.
-    let port = source_port(skb);
-    [head[34], head[35]] = port.to_be_bytes();
-    fib.sport = port.to_be();
-    fib.dport = data_port_be();
-    let size = size_of::<FibLookup>() as i32;
-    // SAFETY: `size` is the size of `fib`.
-    let result = unsafe { bpf_fib_lookup(skb.raw().cast(), fib, size, 0) };
+    let EncapBuffer {
+        head,
+        next_hops,
+        sent,
+        ..
+    } = unsafe { &mut *buffer };
+    let stream = Stream {
+        source_be,
+        destination_be: remote.to_be(),
+        source_port: source_port(skb),
+        destination_port_be: data_port_be(),
+    };
+    [head[34], head[35]] = stream.source_port.to_be_bytes();
     // Leave neighbour resolution and fragmentation to the stack.
-    if result != i64::from(BPF_FIB_LKUP_RET_SUCCESS) {
+    let Some(hop) = next_hops.find(skb, stream, max_wire_length) else {
         return Verdict::UNDECIDED;
-    }
-    head[..6].copy_from_slice(&fib.dmac);
-    head[6..12].copy_from_slice(&fib.smac);
+    };
+    head[..12].copy_from_slice(&hop.macs);
     [head[12], head[13]] = ETHERTYPE_IPV4.to_be_bytes();
     write_id(head, sent, skb.segments());
     write_ip(head, length, ecn(&inner), source_be, remote);
@@ -333,7 +328,7 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     if skb.store(0, head).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
-    out_by_tunnel(skb, fib.ifindex)
+    out_by_tunnel(skb, hop.ifindex)
 }
 
 /// Length of the outer IP packet around a frame.
@@ -358,17 +353,6 @@ fn max_wire_length(skb: &Skb, inner: &[u8; 16], total_length: u32) -> Option<u16
     }
     let header = u32::from(rest[23] >> 4) * 4;
     u16::try_from(outer_length(L3 as u32 + 20 + header + segment)).ok()
-}
-
-/// Zeroes the struct word by word. A call to memset would need another stack frame, and the eBPF stack is
-/// full.
-#[inline(always)]
-fn clear(fib: &mut FibLookup) {
-    let words: *mut u32 = core::ptr::from_mut(fib).cast();
-    for at in 0..size_of::<FibLookup>() / size_of::<u32>() {
-        // SAFETY: within the struct, whose fields may all be zero.
-        unsafe { words.add(at).write_volatile(0) };
-    }
 }
 
 /// The inner packet's ECN bits, which are copied to the outer header (RFC 6040).

@@ -35,6 +35,7 @@ mod migration_passthrough;
 mod multicast;
 mod multicast_replies;
 mod neighbour;
+mod next_hop;
 mod overlay;
 mod peer_reset;
 mod policy;

@@ -5,7 +5,6 @@
 //! and to each function that calls a global function (`global_functions.rs`). A global function may write any
 //! part, so no reference to a part may be alive during its call.
 
-use aya_ebpf::bindings::bpf_fib_lookup as FibLookup;
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
@@ -20,6 +19,8 @@ use skep_ebpf_programs::headers::{Headers, Tuple};
 use skep_ebpf_programs::mesh::State;
 use skep_ebpf_programs::mesh::flow_search::Budget;
 use skep_ebpf_programs::packet::L3;
+
+use crate::next_hop::NextHops;
 
 /// The value of [`Selection::checked_port`] if no client port is available.
 pub const NO_PORT: u32 = u32::MAX;
@@ -246,8 +247,8 @@ pub const ENCAP_LEN: usize = 20 + 8 + 8 + 14;
 /// written.
 #[repr(C)]
 pub struct EncapBuffer {
-    pub fib: FibLookup,
     pub head: [u8; L3 + ENCAP_LEN],
+    pub next_hops: NextHops,
     /// The number of packets that this CPU has encapsulated. It persists between packets.
     pub sent: u16,
     /// A new entry for `DIRECT_PATHS`. Only its field `used` is written.
