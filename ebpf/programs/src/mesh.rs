@@ -105,8 +105,9 @@ fn find_displaced<N: Node>(node: &mut N) -> Action {
             if (is_local && node.has_flow(route.task)) || node.scan() {
                 return Action::Deliver;
             }
-        } else if node.state().cursor.phase >= phase::OPEN {
-            // The search has ended without finding the flow on any node, so the route is stale.
+        } else if node.state().cursor.phase >= phase::OPEN && node.packet() != Packet::Other {
+            // The search has ended without finding the flow on any node, so the route is stale. For a packet
+            // that cannot open a flow, the search continues on the unreachable nodes in this phase.
             node.remove_route();
         } else if redirect(node, route.node) {
             return Action::Forward;
@@ -152,8 +153,11 @@ fn handle_unknown<N: Node>(node: &mut N) -> Action {
     }
     // The entry node's task list may be out of date, so redirect the packet to the node that is first in the
     // row according to this node's list. The phase `DELEGATE` opens new flows on that node, so the later
-    // packets of those flows must be sent there too.
-    let tries_own_row = phase == phase::DELEGATE || (is_first && !is_new);
+    // packets of those flows must be sent there too. The rows also differ if the entry node ranks the nodes
+    // that it cannot reach last. It may then be first itself, so the phase `ROW` redirects as well.
+    let tries_own_row = phase == phase::DELEGATE
+        || (is_first && !is_new)
+        || (phase == phase::ROW && node.packet() == Packet::Other);
     if tries_own_row && node.state().hop == 1 && !is_expected(node) && redirect_to_first(node) {
         return Action::Forward;
     }

@@ -29,6 +29,8 @@ pub struct Swarm {
     pub tasks: BTreeMap<u64, TaskValue>,
     pub by_client: bool,
     pub marks: BTreeMap<u32, u32>,
+    /// The pairs in which the first node has marked the second as unreachable. Packets still pass.
+    pub unreachable: BTreeSet<(u32, u32)>,
     tables: Vec<Table>,
     /// The task of each flow, keyed by the node that has the flow and by the flow's key.
     flows: BTreeMap<(u32, RouteKey), TaskValue>,
@@ -48,6 +50,7 @@ impl Swarm {
             tasks: BTreeMap::new(),
             by_client: false,
             marks: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
             tables: vec![table; GROUPS as usize],
             flows: BTreeMap::new(),
             routes: BTreeMap::new(),
@@ -235,6 +238,9 @@ impl Node for View<'_> {
         &mut self.state
     }
     fn health(&self, node: u32) -> Health {
+        if self.swarm.unreachable.contains(&(self.node, node)) {
+            return Health::Unreachable;
+        }
         Health::of(self.swarm.marks.get(&node).copied().unwrap_or(0), self.now_s())
     }
     fn version(&self) -> u32 {

@@ -265,6 +265,51 @@ fn flows_that_are_not_displaced_need_no_routes() {
     assert_eq!(scenario.check(1), 1);
 }
 
+/// Opens TCP flows, and moves them to `entry`.
+fn open_connections(scenario: &mut Scenario, entry: u32) {
+    assert!((0..200).all(|_| scenario.open()));
+    scenario.flows.retain(|flow| flow.packet == Packet::Other);
+    for flow in &mut scenario.flows {
+        flow.entry = entry;
+    }
+}
+
+#[test]
+fn displaced_connections_keep_their_routes_on_unreachable_nodes() {
+    const ENTRY: u32 = 21;
+    let mut scenario = Scenario::new(3, ENTRY - 1);
+    open_connections(&mut scenario, ENTRY);
+    scenario.scale_up(100);
+    scenario.swarm.settle();
+    let routes = scenario.swarm.routes.clone();
+    scenario.swarm.unreachable = (1..ENTRY).map(|node| (ENTRY, node)).collect();
+    assert_eq!(scenario.check(1), 2);
+    assert_eq!(scenario.swarm.routes, routes);
+}
+
+#[test]
+fn connections_are_found_on_unreachable_nodes_that_have_left_the_row() {
+    const ENTRY: u32 = 1;
+    let mut scenario = Scenario::new(4, GROUPS);
+    for node in 1..=GROUPS {
+        let hash = scenario.random();
+        scenario.swarm.add_task(hash, node);
+    }
+    scenario.swarm.settle();
+    open_connections(&mut scenario, ENTRY);
+    // The agent of the entry node ranks the tasks of four unreachable nodes last.
+    let lost = 5..=GROUPS;
+    let tasks = scenario.swarm.tasks.values_mut();
+    for task in tasks.filter(|task| lost.contains(&task.node)) {
+        task.flags = TASK_DRAINING;
+    }
+    scenario.swarm.unreachable = lost.map(|node| (ENTRY, node)).collect();
+    scenario.swarm.sync(ENTRY);
+    scenario.check(1);
+    scenario.swarm.now += Duration::from_secs(3600);
+    scenario.check(1);
+}
+
 #[test]
 fn only_active_mesh_flows_are_announced() {
     let is_announced = |kind, forward, reverse| {
