@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use nix::sys::signal::Signal;
+use skep_tests::health::{Repair, check_fault_among_others, wait_for_fault};
 use skep_tests::small_disk::on_a_small_disk;
 use skep_tests::suite::{Test, gate, slow};
 use skep_tests::{Cluster, Node, command, swarm, until, workspace};
@@ -101,6 +102,9 @@ fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Res
     faults::certificate(cluster, first)?;
     let cut = cut.name();
     let full = full.name();
+    let node_down = format!("node {cut} is down");
+    let no_engine = format!("node {full} reports: the Docker Engine of this node does not respond");
+    let disk_full = format!("the disk of /var/lib/skep on node {full} is nearly full");
     parts.full.without_dockerd(|| {
         watch.wait_for_alerts(
             &[
@@ -129,14 +133,16 @@ fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Res
                 "the last run of service broken failed",
                 "the certificate for short.example.com expires in 2 days",
                 "2 of 3 managers are reachable",
-                &format!("node {cut} is down"),
-                &format!("node {full} reports: the Docker Engine of this node does not respond"),
-                &format!("the disk of /var/lib/skep on node {full} is nearly full"),
+                &node_down,
+                &no_engine,
+                &disk_full,
             ],
-        )
+        )?;
+        wait_for_fault(first, &no_engine)?;
+        wait_for_fault(first, &disk_full).map(drop)
     })?;
     drop((filled, packets));
-    faults::repair(parts)?;
+    check_fault_among_others(first, &node_down, Repair::By(&|| faults::repair(parts)))?;
     watch.has_ended()
 }
 
@@ -148,6 +154,7 @@ fn without_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> 
         node.stop_agent(Signal::SIGKILL)?;
     }
     watch.wait_for_alerts(&["SkepNoLeader"], &[])?;
+    wait_for_fault(first, "the swarm has no leader")?;
     first.stop_agent(Signal::SIGKILL)?;
     watch.wait_for_alerts(&["SkepNoManager"], &[])?;
     until("a run that is too late", DEFAULT_TIMEOUT, || {

@@ -17,6 +17,7 @@ mod replication;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::Node;
+use skep_tests::health::wait_for_fault;
 use skep_tests::suite::{Test, gate, slow};
 
 pub use self::fixture::Fixture;
@@ -164,6 +165,8 @@ fn kill_during_move(fixture: &Fixture, (role, kill, step): Case, comes_back: boo
     let is_down = decided.error.contains(&format!("{} is down", victim.name()));
     if kill == Kill::Node && role != Role::Leader && step != Step::Moved {
         ensure!(decided.phase == "failed" && is_down, "{decided:?}");
+        let survivor = if role == Role::Source { target } else { source };
+        wait_for_fault(survivor, &format!("node {} is down", victim.name()))?;
     } else {
         // On a loaded machine, an agent may take so long to start that its node counts as down.
         ensure!(

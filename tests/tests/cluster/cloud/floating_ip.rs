@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::session::Sessions;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{SessionKind, wait};
@@ -69,9 +70,13 @@ fn floating_ip_moves_despite_the_provider(cloud: &Cloud) -> Result<()> {
         }
         Ok(())
     })?;
-    cloud.control("throttle/0")?;
-    manager.skep(&["floating-ip", "move", FLOATING_IP, "--to", "node2"])?;
-    wait_until_assigned(cloud, 2)?;
+    let repair = || {
+        cloud.control("throttle/0")?;
+        manager.skep(&["floating-ip", "move", FLOATING_IP, "--to", "node2"])?;
+        wait_until_assigned(cloud, 2)
+    };
+    let not_moved = format!("the provider has not moved floating IP {FLOATING_IP}");
+    check_fault_among_others(manager, &not_moved, Repair::By(&repair))?;
     let idle = open(cloud, SessionKind::Idle)?;
     manager.skep(&["floating-ip", "move", FLOATING_IP, "--to", "node3"])?;
     wait_until_assigned(cloud, 3)?;

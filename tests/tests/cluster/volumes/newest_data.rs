@@ -6,6 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, swarm, wait};
 
@@ -147,7 +148,8 @@ impl Fixture {
             );
             Ok(Some(()))
         })?;
-        home.start()?;
+        let down = format!("node {} is down", home.name());
+        check_fault_among_others(manager, &down, Repair::By(&|| home.start()))?;
         ensure!(self.wait_for_data("saved")?.number() == home.number());
         // The later steps expect one volume of each name.
         let other = self.other_worker(home).name();
@@ -201,7 +203,8 @@ impl Fixture {
         // `dump` may have started, because its volume is intact.
         docker(self.manager(), "service rm dump")?;
         swarm::wait_for_removal(&self.cluster, "dump", BACKUP_TIMEOUT)?;
-        skep(self.manager(), "volume choose one backup --yes")?;
+        let choose = || skep(self.manager(), "volume choose one backup --yes").map(drop);
+        check_fault_among_others(self.manager(), "volume one is missing", Repair::By(&choose))?;
         wait_for_text("1/1", || swarm::replicas(self.manager(), "db"))?;
         self.stop_db_and_deploy()?;
         let kept = "cat /var/lib/docker/volumes/two.replaced-*/_data/file";
@@ -258,10 +261,9 @@ impl Fixture {
         home.kill()?;
         docker(self.manager(), &format!("node rm --force {}", home.name()))?;
         let node = self.wait_for_data("moved")?.name();
-        wait_for_text(&format!("volume two was restored on {node}"), || {
-            status(self.manager())
-        })?;
-        skep(self.manager(), &format!("volume choose one node:{node} --yes"))?;
+        let restored = format!("volume two was restored on {node}");
+        let choose = || skep(self.manager(), &format!("volume choose one node:{node} --yes")).map(drop);
+        check_fault_among_others(self.manager(), &restored, Repair::By(&choose))?;
         ensure!(!status(self.manager())?.contains("was restored"));
         Ok(())
     }
