@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::SessionKind;
 use skep_tests::arp_watcher::{ArpClaim, longest_overlap_ms};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::session::AvailabilityProbe;
 use skep_tests::suite::{Test, gate, slow};
 
@@ -149,7 +150,9 @@ fn failover_from_leader_and_second_node_at_once(fixture: &Fixture) -> Result<()>
     for crowd in crowds {
         check_sessions(&crowd?.stop()?, killed_ms, &BTreeSet::new())?;
     }
-    fixture.revive()?;
+    let silent = format!("Silent: {}", leader.name());
+    let manager = fixture.other_than(&dead)?;
+    check_fault_among_others(manager, &silent, Repair::By(&|| fixture.revive()))?;
     fixture.remove(&["away"])?;
     fixture
         .leader()?

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{client, swarm, until};
 
@@ -93,7 +94,8 @@ fn survivor_takes_over(fixture: &Fixture) -> Result<()> {
     client::count_by_host(&replies)?;
     let without_option = entry(fixture.node(4), ADDRESS)?;
     ensure!(without_option.active_node.is_none(), "{without_option:?}");
-    fixture.revive()
+    let revive = || fixture.revive();
+    check_fault_among_others(fixture.node(4), "no manager responds", Repair::By(&revive))
 }
 
 /// Every node runs a task, and all nodes but one die at once, so that no vote marks them as dead.
@@ -125,7 +127,9 @@ fn last_node_serves_all_requests(fixture: &Fixture) -> Result<()> {
         client::count_by_host(&replies).with_context(|| format!("through {host}"))?;
     }
     swarm::responding_hosts(last, &own.name, "http://spread/", 20)?;
-    recovery_keeps_the_address(fixture, address)?;
+    let held = format!("floating IP {address} is held without a majority");
+    let recover = || recovery_keeps_the_address(fixture, address);
+    check_fault_among_others(last, &held, Repair::By(&recover))?;
     fixture.wait_for_response(address, port)
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{SessionKind, client, swarm, until};
 
@@ -94,7 +95,8 @@ fn data_plane_survives_quorum_loss(fixture: &Fixture) -> Result<()> {
         .partition(|session| !dead.contains(&session.task));
     println!("    {} sessions of the container that was killed", on_dead.len());
     check_sessions(&crowd, killed_ms, &BTreeSet::new())?;
-    fixture.revive()?;
+    let revive = || fixture.revive();
+    check_fault_among_others(witness, "the swarm has no leader", Repair::By(&revive))?;
     fixture.wait_for_tasks("lasting", 6)?;
     fixture.remove(&["lasting"])
 }

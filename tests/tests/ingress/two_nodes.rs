@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::arp_watcher::ArpClaim;
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, client, until};
 
@@ -135,5 +136,6 @@ fn surviving_node_takes_over(fixture: &Fixture) -> Result<()> {
     // And it keeps the address, without the other.
     std::thread::sleep(Duration::from_secs(1));
     sees(left, Some(left.name()))?;
-    fixture.revive()
+    let silent = format!("Silent: {}", active.name());
+    check_fault_among_others(left, &silent, Repair::By(&|| fixture.revive()))
 }
