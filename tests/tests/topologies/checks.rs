@@ -1,8 +1,9 @@
 //! The checks that run on every topology.
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::sniffer::Sniffer;
-use skep_tests::{Output, client};
+use skep_tests::{Node, Output, client};
 
 use crate::direct_paths;
 use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, Topology, address, eventually, host, words};
@@ -209,7 +210,16 @@ fn allow_list(fixture: &Fixture) -> Result<()> {
 
 fn dead_node(fixture: &Fixture) -> Result<()> {
     fixture.cluster.node(2).kill_now()?;
-    first_node_serves(fixture, MESH_PORT, 1)
+    first_node_serves(fixture, MESH_PORT, 1)?;
+    dead_worker_is_reported(fixture.cluster.node(1), fixture.cluster.node(2))
+}
+
+/// The advice removes the worker, so this check must be the last one on its swarm.
+pub fn dead_worker_is_reported(manager: &Node, worker: &Node) -> Result<()> {
+    // With the default period, the manager needs 15 s to mark the worker as down.
+    manager.docker_ok(&words("swarm update --dispatcher-heartbeat 500ms"))?;
+    let down = format!("node {} is down", worker.name());
+    check_fault_among_others(manager, &down, Repair::Advice)
 }
 
 fn first_node_serves(fixture: &Fixture, port: u16, tasks: usize) -> Result<()> {

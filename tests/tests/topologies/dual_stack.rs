@@ -12,7 +12,7 @@ use serde_json::Value;
 use skep_tests::session::Sessions;
 use skep_tests::{Cluster, SessionKind, client, swarm};
 
-use crate::checks::responses;
+use crate::checks::{dead_worker_is_reported, responses};
 use crate::fixture::{TIMEOUT, eventually, sh, words};
 
 const CLIENT: &str = "2001:db8:50::250";
@@ -204,7 +204,8 @@ impl DualStack {
         bridged.kill()?;
         self.serves(&target, CLIENT)?;
         self.serves_node(2, &target)?;
-        ensure_alive(sessions)
+        ensure_alive(sessions)?;
+        dead_worker_is_reported(self.0.node(1), bridged)
     }
 
     /// Waits until the node holds the shared address, and is the only one that answers neighbour

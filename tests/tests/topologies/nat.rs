@@ -1,6 +1,7 @@
 //! Nodes behind one-to-one NAT.
 
 use anyhow::{Result, ensure};
+use skep_tests::health::wait_for_fault;
 use skep_tests::swarm;
 
 use crate::checks::{self, responses};
@@ -108,7 +109,8 @@ fn other_nat(fixture: &Fixture) -> Result<()> {
             "{status}"
         );
         Ok(())
-    })
+    })?;
+    wait_for_fault(fixture.cluster.node(1), "translates addresses (NAT)").map(drop)
 }
 
 /// The router drops all UDP between the nodes, so only the private path can work.
