@@ -6,10 +6,42 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::command::Output;
+use crate::machines::Machine;
 use crate::node::Node;
+use crate::swarm::Docker;
 use crate::wait::until;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A host that runs Skep: a node of a cluster, or a machine. A non-zero exit code is not an error.
+pub trait Host: Docker {
+    /// Runs `skep` on the host.
+    fn skep_output(&self, arguments: &[&str]) -> Result<Output>;
+
+    /// Runs a program on the host.
+    fn exec(&self, arguments: &[&str]) -> Result<Output>;
+}
+
+impl Host for Node {
+    fn skep_output(&self, arguments: &[&str]) -> Result<Output> {
+        Node::skep_output(self, arguments)
+    }
+
+    fn exec(&self, arguments: &[&str]) -> Result<Output> {
+        Node::exec(self, arguments)
+    }
+}
+
+impl Host for Machine {
+    fn skep_output(&self, arguments: &[&str]) -> Result<Output> {
+        self.run(&[&["skep"], arguments].concat())
+    }
+
+    fn exec(&self, arguments: &[&str]) -> Result<Output> {
+        self.run(arguments)
+    }
+}
 
 /// How a fault ends.
 #[derive(Clone, Copy)]
@@ -24,13 +56,13 @@ pub enum Repair<'a> {
 
 /// Waits until the node's status is not `healthy` and has a finding that mentions `object`. Then repairs the
 /// fault, and waits until the status is `healthy`.
-pub fn check_fault(node: &Node, object: &str, repair: Repair) -> Result<()> {
+pub fn check_fault(node: &impl Host, object: &str, repair: Repair) -> Result<()> {
     report_and_repair(node, object, repair)?;
     wait_until_healthy(node).with_context(|| format!("after {object:?}"))
 }
 
 /// Like [`check_fault`], for a swarm that may have other findings. Waits only until this one has ended.
-pub fn check_fault_among_others(node: &Node, object: &str, repair: Repair) -> Result<()> {
+pub fn check_fault_among_others(node: &impl Host, object: &str, repair: Repair) -> Result<()> {
     report_and_repair(node, object, repair)?;
     let ended = until(&format!("the end of {object:?}"), TIMEOUT, || {
         let status = status(node)?;
@@ -40,7 +72,7 @@ pub fn check_fault_among_others(node: &Node, object: &str, repair: Repair) -> Re
     ended.map(drop)
 }
 
-fn report_and_repair(node: &Node, object: &str, repair: Repair) -> Result<()> {
+fn report_and_repair(node: &impl Host, object: &str, repair: Repair) -> Result<()> {
     let command = wait_for_fault(node, object);
     let advised = command.and_then(|command| match repair {
         Repair::Advice | Repair::AdviceThen(_) => run(node, &command),
@@ -54,7 +86,7 @@ fn report_and_repair(node: &Node, object: &str, repair: Repair) -> Result<()> {
 }
 
 /// The last step of [`check_fault`].
-pub fn wait_until_healthy(node: &Node) -> Result<()> {
+pub fn wait_until_healthy(node: &impl Host) -> Result<()> {
     until("a healthy status", TIMEOUT, || {
         let status = status(node)?;
         ensure!(status["health"] == "healthy", "{}", status["findings"]);
@@ -63,9 +95,9 @@ pub fn wait_until_healthy(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn status(node: &Node) -> Result<Value> {
+fn status(node: &impl Host) -> Result<Value> {
     Ok(serde_json::from_str(
-        &node.skep(&["status", "--format", "json"])?,
+        &node.skep_output(&["status", "--format", "json"])?.ok()?,
     )?)
 }
 
@@ -76,13 +108,13 @@ fn finding<'a>(status: &'a Value, object: &str) -> Option<&'a Value> {
 
 /// The first step of [`check_fault`], for a test that goes on while the fault lasts. Returns the command of
 /// the finding, which may be empty.
-pub fn wait_for_fault(node: &Node, object: &str) -> Result<String> {
+pub fn wait_for_fault(node: &impl Host, object: &str) -> Result<String> {
     let (command, _) = until(&format!("a finding about {object:?}"), TIMEOUT, || {
         let status = status(node)?;
         ensure!(status["health"] != "healthy", "the status is healthy");
         let finding = finding(&status, object).with_context(|| status["findings"].to_string())?;
         let command = finding["advice"]["command"].as_str().unwrap_or_default();
-        let printed = node.skep(&["status", "--all"])?;
+        let printed = node.skep_output(&["status", "--all"])?.ok()?;
         let is_printed = command.is_empty()
             || printed
                 .lines()
@@ -95,7 +127,7 @@ pub fn wait_for_fault(node: &Node, object: &str) -> Result<String> {
 
 /// Runs the command on the node. The harness starts `docker` and `skep` itself, because they are not on the
 /// node's path.
-fn run(node: &Node, command: &str) -> Result<()> {
+fn run(node: &impl Host, command: &str) -> Result<()> {
     ensure!(!command.is_empty(), "the advice has no command");
     for part in command.split(" && ") {
         let words: Vec<&str> = part.split(' ').collect();

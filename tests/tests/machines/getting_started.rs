@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail, ensure};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, gate};
 use skep_tests::swarm::{self, Docker};
 use skep_tests::{Machine, Machines, until};
@@ -100,7 +101,8 @@ fn switch_a_host_off(machines: &Machines, requests: &str, check: &str) -> Result
     })?;
     swarm::wait_for_replicas(remaining, "site_web", "3/3", DEFAULT_TIMEOUT)?;
     run_block(remaining, check)?;
-    active.start()?;
+    let down = format!("node {} is down", active.name());
+    check_fault_among_others(remaining, &down, Repair::By(&|| active.start()))?;
     swarm::wait_for_nodes(active, 3, DEFAULT_TIMEOUT).map(drop)
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::client::{Background, count_by_host};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, Docker};
 use skep_tests::{Machine, until};
@@ -256,7 +257,8 @@ fn machines_come_back_after_reboot_and_power_cut(fixture: &Fixture) -> Result<()
     let other = other.context("there is another machine")?;
     swarm::wait_for_nodes(other, 2, DEFAULT_TIMEOUT)?;
     swarm::wait_for_replicas(other, "web", "3/3", DEFAULT_TIMEOUT)?;
-    leader.start()?;
+    let down = format!("node {} is down", leader.name());
+    check_fault_among_others(other, &down, Repair::By(&|| leader.start()))?;
     swarm::wait_for_nodes(leader, 3, DEFAULT_TIMEOUT)?;
     // Its tasks moved to the others, so an update spreads them again.
     leader.docker_ok(&["service", "update", "--quiet", "--force", "web"])?;

@@ -2,6 +2,7 @@
 //! docs/guides/swarm-backup.md. The site must return at its floating IP, although no lost node is removed.
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Machine, Machines, swarm, until};
 
@@ -28,7 +29,9 @@ const BACKUP: &str = include_str!("../../../docs/guides/swarm-backup.md");
 fn the_site_returns_after_a_lost_quorum(machines: &Machines) -> Result<()> {
     let survivor = machines.machine(1);
     lose_all_but_the_first(machines)?;
-    run(survivor, first_block(RECOVERY, "## Quorum is lost\n")?)?;
+    let commands = first_block(RECOVERY, "## Quorum is lost\n")?;
+    let recover = || run(survivor, commands).map(drop);
+    check_fault_among_others(survivor, "the swarm has no leader", Repair::By(&recover))?;
     wait_for_site(machines)?;
 
     // The lost managers return as workers.
