@@ -19,8 +19,9 @@ macro_rules! with_maps {
         $call! {
             synced {
                 NODES: HashMap<u32, NodeValue>, 16_384, nodes;
-                /// Maps the outer source address of a VXLAN packet to the index of the sending node.
-                PEERS: HashMap<Address, u32>, 16_384, peers;
+                /// Maps the outer source address of a VXLAN packet to the index of the sending node. A
+                /// node has its underlay address, two tunnel addresses, and perhaps an alias.
+                PEERS: HashMap<Address, u32>, 32_768, peers;
                 /// The set of all nodes' known addresses. Unlike [`PEERS`], it grants no trust. The value is
                 /// 1 if only a worker has reported the address.
                 NODE_ADDRESSES: HashMap<Address, u32>, 65_536, node_addresses;

@@ -100,16 +100,20 @@ pub fn peers(assignments: &Assignments) -> BTreeMap<Bytes, Peer> {
 /// Each node's addresses inside the tunnel, by node index. Packets may come from any of these addresses, and
 /// are sent to the last one. The last address belongs to the newest key that has a WireGuard session, so a
 /// new key is used only after its handshake has succeeded.
+///
+/// The address of an unused slot is included too. A node sends from that address as soon as its new key has a
+/// session, and the receiver's data plane might otherwise not know the address yet. WireGuard itself refuses
+/// an address that has no key.
 pub fn tunnel_addresses(
     assignments: &Assignments,
     peers: &BTreeMap<Bytes, Peer>,
     sessions: &BTreeSet<Bytes>,
 ) -> BTreeMap<u32, Vec<Ipv4Addr>> {
     let node_addresses = |node: &PeerAssignment| {
-        let mut keys: Vec<(u32, Bytes)> = keys(node).filter(|(_, key)| peers.contains_key(key)).collect();
-        keys.sort_by_key(|(_, key)| sessions.contains(key));
-        let addresses: Vec<Ipv4Addr> = keys.iter().map(|(slot, _)| address(node.index, *slot)).collect();
-        (!addresses.is_empty()).then_some((node.index, addresses))
+        let keys = keys(node).filter(|(_, key)| peers.contains_key(key));
+        let (slot, _) = keys.max_by_key(|(_, key)| sessions.contains(key))?;
+        let addresses = [slot ^ 1, slot].map(|slot| address(node.index, slot));
+        Some((node.index, addresses.to_vec()))
     };
     nodes(assignments).filter_map(node_addresses).collect()
 }
@@ -277,6 +281,14 @@ mod tests {
         assert_eq!(way(&[3, 4]), [old, new]);
         let none = BTreeMap::new();
         assert!(tunnel_addresses(&items, &none, &BTreeSet::new()).is_empty());
+    }
+
+    #[test]
+    fn the_next_address_of_a_node_is_known_before_its_next_key() {
+        let items = Assignments::from_iter([peer(2, &[(0, 2)]), peer(3, &[(1, 3)])]);
+        let addresses = tunnel_addresses(&items, &peers(&items), &BTreeSet::new());
+        assert_eq!(addresses[&2], [address(2, 1), address(2, 0)]);
+        assert_eq!(addresses[&3], [address(3, 0), address(3, 1)]);
     }
 
     #[test]
