@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aya::maps::MapInfo;
 use aya::programs::{ProgramInfo, loaded_programs};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use skep_ebpf_common::map_spec::Map;
 use skep_ebpf_common::maps;
 use skep_ebpf_loader::*;
@@ -170,6 +171,9 @@ impl Lab {
     /// The first `opened` nodes have a data plane.
     fn build(count: u32, opened: u32, hook: Hook, max_flows: u32, tunnelled: bool) -> Self {
         cleanup::sweep();
+        // Each node keeps over 100 maps and programs open, so a few labs exceed the usual soft limit of 1024.
+        let (_, max_files) = getrlimit(Resource::RLIMIT_NOFILE).expect("the limit of open files");
+        setrlimit(Resource::RLIMIT_NOFILE, max_files, max_files).expect("raise the limit of open files");
         let prefix = format!(
             "{}{}-{}",
             cleanup::PREFIX,
