@@ -92,7 +92,13 @@ fn bind(space: &NetNs, to: IpAddr, port: u16) -> UdpSocket {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     };
-    let socket = space.run(|| UdpSocket::bind((any, port))).expect("bind");
+    // A closed socket keeps its port while a child process of another test is between fork and exec.
+    let mut bound = Err(ErrorKind::AddrInUse);
+    wait_until("the port is free", || {
+        bound = space.run(|| UdpSocket::bind((any, port)).map_err(|error| error.kind()));
+        !matches!(bound, Err(ErrorKind::AddrInUse))
+    });
+    let socket = bound.expect("bind");
     socket.set_broadcast(true).expect("allow broadcast");
     socket
 }
