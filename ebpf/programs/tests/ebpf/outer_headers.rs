@@ -122,7 +122,7 @@ fn streams_use_all_paths_of_a_multipath_route() {
 
 #[test]
 fn a_stream_follows_a_change_of_its_next_hop() {
-    /// One tick of a kernel with `CONFIG_HZ=100`, which is the lowest rate.
+    /// The longest tick of the kernel's coarse clock (`CONFIG_HZ=100`).
     const TICK: Duration = Duration::from_millis(10);
     let mut lab = lab();
     let frames = [container_frame(HERE, FAR, UDP, 80).bytes()];

@@ -1,7 +1,7 @@
 //! Decides when a service publishes only ports on which it does not listen.
 //!
-//! One closed port proves nothing, because many servers open some of their ports only on demand, or only with
-//! a plugin. So a task is reported only if all its target ports have been closed for five minutes.
+//! Many servers open some of their ports only on demand, or only with a plugin. So a task is reported only if
+//! all its target ports have been closed for five minutes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -19,7 +19,7 @@ pub struct Stream {
     pub destination_be: u32,
     /// A multipath route may hash the ports.
     pub source_port: u16,
-    /// The same for all streams.
+    /// The VXLAN port. All streams share it, so the cache does not compare it.
     pub destination_port_be: u16,
 }
 
@@ -38,7 +38,7 @@ pub struct NextHop {
     length: u16,
 }
 
-/// One CPU's recent lookups.
+/// A per-CPU cache of next hops, indexed by the outer source port.
 #[repr(C)]
 pub struct NextHops {
     fib: FibLookup,

@@ -24,7 +24,7 @@ pub unsafe fn read_u32(at: *const u8) -> u32 {
 /// Reads `N` bytes.
 ///
 /// # Safety
-/// As for [`read_u32`].
+/// The bytes must be readable. On the stack, `from` must be aligned to four bytes.
 #[inline(always)]
 pub unsafe fn read<const N: usize>(from: *const u8) -> [u8; N] {
     let mut bytes = [0; N];
