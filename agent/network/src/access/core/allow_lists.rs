@@ -157,8 +157,11 @@ pub fn chain(tables: &Tables) -> String {
     lists + &base_chain(tables, &Vec::from_iter(rules))
 }
 
-/// Returns the chain that applies `port_rules` to the packets of outside clients. Each rule comes with the
+/// Returns the chains that apply `port_rules` to the packets of outside clients. Each rule comes with the
 /// addresses that it matches.
+///
+/// An administrator's `REDIRECT` rule can lead to a host port's proxy from any other port, so the second chain
+/// runs after it. That chain exempts no containers or nodes, because their policy has seen only the other port.
 pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> String {
     let rules = |is_dedicated: bool| -> String {
         let rules = port_rules.iter();
@@ -184,6 +187,12 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
 \t\tmeta iifkind \"bridge\" iif != {uplinks} accept
 \t\tct direction reply accept
 \t\ttcp flags & (syn | rst) == rst accept
+{dedicated_rules}{dedicated}{other_rules}\t}}
+\tchain skep_access_redirected {{
+\t\ttype filter hook input priority mangle; policy accept;
+\t\tiifname \"lo\" accept
+\t\tct status & dnat == 0 accept
+\t\tct direction reply accept
 {dedicated_rules}{dedicated}{other_rules}\t}}
 "
     )
@@ -329,7 +338,7 @@ mod tests {
                 ..limited.clone()
             }));
         let text = chain(&tables);
-        assert!(text.lines().count() < 20);
+        assert!(text.lines().count() < 30);
         assert!(text.contains("ip saddr 10.0.0.0/8 accept\n\t\tcounter drop"));
         assert!(text.contains("udp dport vmap { 1 : goto skep_allowed_0, 2 : goto skep_allowed_0,"));
         assert!(!text.contains("8090 : goto skep_allowed_1") && !text.contains("tcp dport"));

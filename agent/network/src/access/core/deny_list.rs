@@ -138,7 +138,7 @@ impl InstalledTable {
         let mut scripts = Vec::new();
         if self.contents.chains != desired.chains {
             scripts.push(format!(
-                "flush chain {name} skep_access\nflush chain {name} skep_clients\ntable {name} {{\n{}}}\n",
+                "flush chain {name} skep_access\nflush chain {name} skep_access_redirected\nflush chain {name} skep_clients\ntable {name} {{\n{}}}\n",
                 desired.chains
             ));
         }

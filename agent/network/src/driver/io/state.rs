@@ -27,7 +27,7 @@ use crate::dns::io::{container_sockets, resolvers};
 use crate::driver::core::records::{DriverRecords, JoinRecord, RequestError};
 use crate::driver::io::records_file::RecordsFile;
 use crate::encryption::io::tunnel;
-use crate::host_ports::io::ipv6_proxy::{Aliases, Proxy};
+use crate::host_ports::io::proxy::{Aliases, Proxy};
 use crate::host_ports::io::reservation::{HostPorts, PortError};
 use crate::io::namespace;
 use crate::links::core::interfaces::Snapshot;

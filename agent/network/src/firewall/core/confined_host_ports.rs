@@ -94,7 +94,7 @@ fn remote_clients_chain(tables: &Tables) -> String {
 }
 
 /// Returns the chain that refuses the connections which the firewall has not forwarded. Docker's proxy or
-/// Skep's IPv6 proxy would pass them on from a bridge's address.
+/// Skep's would pass them on from a bridge's address.
 fn proxy_chain(ports: &BTreeSet<Port>) -> String {
     let is_confined = is_confined();
     let refusal = |ports: String| format!("\t\t{is_confined} {ports} ct state new counter reject\n");

@@ -1,6 +1,5 @@
 //! Binds the ports that containers on overlays publish on this node, so that a port has only one owner. The
-//! firewall forwards IPv4 clients before they reach these sockets. `ipv6_proxy.rs` serves the IPv6
-//! clients that it does not forward.
+//! firewall forwards most clients before they reach these sockets. `proxy.rs` serves the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -16,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::constants::{DNS_PORT, RESOLVER, STUB_RESOLVER};
 use crate::core::ports::{Port, PortRecord, protocol_name};
 use crate::host_ports::core::bindings::candidates;
-use crate::host_ports::io::ipv6_proxy::Proxy;
+use crate::host_ports::io::proxy::Proxy;
 use crate::io::port_owner::PortOwners;
 use crate::links::core::interfaces::Snapshot;
 
@@ -33,12 +32,8 @@ pub struct PortError {
     reason: String,
 }
 
-/// The sockets and the proxy that hold one host port. Dropping the reservation releases the port.
-#[derive(Debug)]
-struct Reservation {
-    _sockets: Vec<Socket>,
-    _proxy: Option<AbortOnDropHandle<()>>,
-}
+/// The proxies whose sockets hold one host port. Dropping the reservation releases the port.
+type Reservation = Vec<AbortOnDropHandle<()>>;
 
 #[derive(Debug)]
 pub struct HostPorts {
@@ -176,30 +171,19 @@ impl HostPorts {
 
     fn bind(&self, record: &PortRecord, container: Ipv4Addr, snapshot: &Snapshot) -> io::Result<Reservation> {
         let port = record.port();
-        if record.host_ip.is_ipv4() {
-            let sockets = ipv4_addresses(record, snapshot)
-                .into_iter()
-                .map(|address| bind(address, port));
-            return Ok(Reservation {
-                _sockets: sockets.collect::<io::Result<_>>()?,
-                _proxy: None,
-            });
-        }
-        let socket = bind(record.host_ip, port)?;
-        let proxy = self
-            .proxy
-            .spawn(socket, port.protocol, container, record.container_port)?;
-        Ok(Reservation {
-            _sockets: Vec::new(),
-            _proxy: Some(proxy),
-        })
+        let serve = |address| {
+            let socket = bind(address, port)?;
+            self.proxy
+                .spawn(socket, port.protocol, container, record.container_port)
+        };
+        addresses(record, snapshot).into_iter().map(serve).collect()
     }
 }
 
-/// Returns the IPv4 addresses to bind for this record. Port 53 is bound on each address separately, because
+/// Returns the addresses to bind for this record. Port 53 is bound on each IPv4 address separately, because
 /// the wildcard address would conflict with the node's own resolver.
-fn ipv4_addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> {
-    if record.host_port != DNS_PORT || !record.host_ip.is_unspecified() {
+fn addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> {
+    if record.host_port != DNS_PORT || record.host_ip != Ipv4Addr::UNSPECIFIED {
         return BTreeSet::from([record.host_ip]);
     }
     let addresses = snapshot
@@ -222,12 +206,8 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
     // Set SO_REUSEADDR, so that the previous owner's connections in TIME_WAIT do not block the bind.
     socket.set_reuse_address(is_tcp)?;
     socket.bind(&address.into())?;
-    if is_tcp && address.is_ipv6() {
+    if is_tcp {
         socket.listen(BACKLOG)?;
-    } else {
-        // Clear SO_REUSEADDR. This socket does not listen, so the option would let another process listen on
-        // the port.
-        socket.set_reuse_address(false)?;
     }
     Ok(socket)
 }

@@ -1,17 +1,17 @@
-//! Proxies IPv6 clients of a container's host ports to the container's IPv4 address, as docker-proxy does in
-//! Swarm. The data plane and the firewall enforce allow lists before a packet gets here. Clients that the
-//! firewall forwards (`core/ipv6.rs`) do not get here.
+//! Proxies the clients of a container's host ports that the firewall does not forward, as docker-proxy does in
+//! Swarm. These are most IPv6 clients (see `core/ipv6.rs`), and the clients that an administrator's `REDIRECT`
+//! rule sends to the port. The data plane and the firewall enforce allow lists before a packet gets here.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::cmsg_space;
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6, recvmsg, sendmsg, setsockopt, sockopt,
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
 };
 use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use skep_common::{accept, chain};
@@ -69,23 +69,34 @@ impl Target {
 /// A UDP client and the address that it dialed. The client drops replies from any other address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Flow {
-    client: SocketAddrV6,
+    client: SocketAddr,
     /// If unspecified, the route chooses the address.
-    local: Ipv6Addr,
+    local: IpAddr,
     /// The interface of a link-local `local`. Otherwise 0, so that the route chooses the interface.
     ifindex: u32,
 }
 
 impl Flow {
-    fn new(client: SocketAddrV6, destination: libc::in6_pktinfo) -> Self {
+    /// Returns `None` for a broadcast or multicast. The rules that keep containers from restricted ports do
+    /// not cover these.
+    fn v4(client: SocketAddr, destination: libc::in_pktinfo) -> Option<Self> {
+        let dialed = destination.ipi_addr.s_addr;
+        (dialed == destination.ipi_spec_dst.s_addr).then(|| Self {
+            client,
+            local: dialed.to_ne_bytes().into(),
+            ifindex: 0,
+        })
+    }
+
+    fn v6(client: SocketAddr, destination: libc::in6_pktinfo) -> Self {
         let dialed = Ipv6Addr::from(destination.ipi6_addr.s6_addr);
         Self {
             client,
             // A multicast address cannot be a source.
             local: if dialed.is_multicast() {
-                Ipv6Addr::UNSPECIFIED
+                Ipv6Addr::UNSPECIFIED.into()
             } else {
-                dialed
+                dialed.into()
             },
             ifindex: if dialed.is_unicast_link_local() {
                 destination.ipi6_ifindex
@@ -105,7 +116,7 @@ impl Proxy {
         }
     }
 
-    /// Serves a non-blocking IPv6 socket until the returned handle is dropped.
+    /// Serves a non-blocking socket until the returned handle is dropped.
     ///
     /// # Errors
     /// When the socket cannot be configured, or the runtime cannot register it.
@@ -127,7 +138,10 @@ impl Proxy {
                 tokio::spawn(serve_tcp(listener, target, self.connections.clone()))
             }
             Protocol::Udp => {
-                setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
+                match socket.local_addr()?.is_ipv6() {
+                    true => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
+                    false => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
+                }
                 let socket = Arc::new(UdpSocket::from_std(socket.into())?);
                 tokio::spawn(serve_udp(socket, target, self.flows.clone()))
             }
@@ -176,7 +190,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, target: Target, limiter: FairLimiter)
                 continue;
             }
         };
-        let client = SocketAddr::V6(flow.client);
+        let client = flow.client;
         let queue = queues.entry(flow).or_insert_with(|| {
             let (queue, datagrams) = mpsc::channel(UDP_QUEUE_SIZE);
             let permit = limiter.acquire(client.ip());
@@ -224,33 +238,44 @@ fn try_receive_from_client(socket: &UdpSocket) -> io::Result<(Vec<u8>, Flow)> {
     let mut buffers = [IoSliceMut::new(&mut datagram)];
     let mut control = cmsg_space!(libc::in6_pktinfo);
     let flags = MsgFlags::empty();
-    let message = recvmsg::<SockaddrIn6>(socket.as_raw_fd(), &mut buffers, Some(&mut control), flags)?;
-    let destination = message.cmsgs()?.find_map(|part| match part {
-        ControlMessageOwned::Ipv6PacketInfo(destination) => Some(destination),
+    let message = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut buffers, Some(&mut control), flags)?;
+    let client = message.address.and_then(|address| {
+        let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::from(*v4));
+        v4.or_else(|| address.as_sockaddr_in6().map(|v6| SocketAddr::from(*v6)))
+    });
+    let flow = message.cmsgs()?.find_map(|part| match part {
+        ControlMessageOwned::Ipv4PacketInfo(destination) => Flow::v4(client?, destination),
+        ControlMessageOwned::Ipv6PacketInfo(destination) => Some(Flow::v6(client?, destination)),
         _ => None,
     });
-    let (Some(client), Some(destination)) = (message.address, destination) else {
-        return Err(io::Error::other("the datagram's addresses are unknown"));
-    };
+    let flow = flow.ok_or_else(|| io::Error::other("the datagram is not for an address of this host"))?;
     let length = message.bytes;
     datagram.truncate(length);
     datagram.shrink_to_fit();
-    Ok((datagram, Flow::new(client.into(), destination)))
+    Ok((datagram, flow))
 }
 
 async fn send_to_client(socket: &UdpSocket, datagram: &[u8], flow: Flow) -> io::Result<usize> {
-    let client = SockaddrIn6::from(flow.client);
-    let source = libc::in6_pktinfo {
-        ipi6_addr: libc::in6_addr {
-            s6_addr: flow.local.octets(),
-        },
-        ipi6_ifindex: flow.ifindex,
-    };
-    let send = || {
+    let client = SockaddrStorage::from(flow.client);
+    let send_with = |source: ControlMessage<'_>| {
         let buffers = [IoSlice::new(datagram)];
-        let control = [ControlMessage::Ipv6PacketInfo(&source)];
         let flags = MsgFlags::empty();
-        sendmsg(socket.as_raw_fd(), &buffers, &control, flags, Some(&client)).map_err(io::Error::from)
+        sendmsg(socket.as_raw_fd(), &buffers, &[source], flags, Some(&client)).map_err(io::Error::from)
+    };
+    let send = || match flow.local {
+        IpAddr::V4(local) => send_with(ControlMessage::Ipv4PacketInfo(&libc::in_pktinfo {
+            ipi_ifindex: 0,
+            ipi_spec_dst: libc::in_addr {
+                s_addr: u32::from_ne_bytes(local.octets()),
+            },
+            ipi_addr: libc::in_addr { s_addr: 0 },
+        })),
+        IpAddr::V6(local) => send_with(ControlMessage::Ipv6PacketInfo(&libc::in6_pktinfo {
+            ipi6_addr: libc::in6_addr {
+                s6_addr: local.octets(),
+            },
+            ipi6_ifindex: flow.ifindex,
+        })),
     };
     socket.async_io(Interest::WRITABLE, send).await
 }
@@ -273,14 +298,19 @@ mod tests {
 
     #[tokio::test]
     async fn udp_reply_comes_from_the_dialed_address() {
+        // The loopback has only one IPv6 address, so the test dials IPv4 addresses of a dual-stack socket.
+        let dual_stack = Socket::new(Domain::IPV6, Type::DGRAM.nonblocking(), None).unwrap();
+        dual_stack.set_only_v6(false).unwrap();
+        check_udp_replies(dual_stack, Ipv6Addr::UNSPECIFIED.into()).await;
+        let v4 = Socket::new(Domain::IPV4, Type::DGRAM.nonblocking(), None).unwrap();
+        check_udp_replies(v4, Ipv4Addr::UNSPECIFIED.into()).await;
+    }
+
+    async fn check_udp_replies(socket: Socket, wildcard: IpAddr) {
         let localhost = Ipv4Addr::LOCALHOST;
         let container = UdpSocket::bind((localhost, 0)).await.unwrap();
         let container_port = container.local_addr().unwrap().port();
-        // The loopback has only one IPv6 address, so the test dials IPv4 addresses of a dual-stack socket.
-        let socket = Socket::new(Domain::IPV6, Type::DGRAM.nonblocking(), None).unwrap();
-        socket.set_only_v6(false).unwrap();
-        let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        socket.bind(&wildcard.into()).unwrap();
+        socket.bind(&SocketAddr::new(wildcard, 0).into()).unwrap();
         let port = socket.local_addr().unwrap().as_socket().unwrap().port();
         let (_sender, aliases) = watch::channel(Aliases::from([(localhost, localhost)]));
         let proxy = Proxy::new(aliases);
