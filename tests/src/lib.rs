@@ -21,7 +21,7 @@
 //! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images,
 //!   metrics and alerts.
 //! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`]
-//!   chooses the nodes' dockerd.
+//!   chooses the nodes' dockerd, and [`systemd_resolved`] runs that server on a node.
 
 pub mod acme;
 pub mod arp_watcher;
@@ -51,6 +51,7 @@ pub mod sniffer;
 pub mod suite;
 pub mod swarm;
 pub mod switch_rules;
+pub mod systemd_resolved;
 pub mod testbox;
 pub mod tools;
 pub mod wait;

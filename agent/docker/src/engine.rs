@@ -24,6 +24,7 @@ mod containers;
 pub mod create;
 mod events;
 mod exited_containers;
+pub mod gwbridge;
 pub mod image_pull;
 mod info;
 pub mod networks;

@@ -44,7 +44,7 @@ pub struct Network {
     pub(crate) driver: Driver,
     pub(crate) data_path_address: IpAddr,
     pub(crate) desired: watch::Receiver<DesiredNetworkState>,
-    pub(crate) local_networks: LocalNetworks,
+    pub(crate) local_networks: Arc<LocalNetworks>,
     pub(crate) reports: NetworkReports,
     pub(crate) reconciler: ReconcilerHandle,
     pub(crate) flows: Arc<FlowTables>,
@@ -347,7 +347,7 @@ impl Network {
     pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         if remove {
-            errors.extend(self.local_networks.remove_all().await.err().map(Into::into));
+            errors.extend(self.local_networks.remove_all().await.err());
         }
         if let Some(recorder) = &self.recorder
             && let Err(error) = recorder.save().await

@@ -17,6 +17,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::io::deny_list::{BanMaps, BanTable};
+use crate::bridges::io::outage::Outage;
 use crate::connectivity::io::tester;
 use crate::core::constants::{DNS_PORT, NAMESPACE_FILE, RESOLVER};
 use crate::datapath::io::maps::DataPlane;
@@ -114,6 +115,11 @@ pub async fn start(
     let lost_ports = driver.lost_ports().await;
     // If nft does not run, the firewall's step reports that.
     let has_bridge_table = matches!(nftables::has_bridge_table().await, Ok(true));
+    let local_networks = Arc::new(LocalNetworks::new(
+        config.engine.clone(),
+        driver.clone(),
+        desired.clone(),
+    ));
     let mut startup = Startup {
         config: config.clone(),
         driver: driver.clone(),
@@ -142,6 +148,7 @@ pub async fn start(
         ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
         wrong_ports: WrongPorts::default(),
         egress_ipv6: EgressIpv6::default(),
+        gwbridge_outage: Outage::default(),
         ipv6_servers: Ipv6Servers::default(),
         input_filter: InputFilter::default(),
         ban_maps: BanMaps::default(),
@@ -152,6 +159,13 @@ pub async fn start(
         has_bridge_table,
         conntrack: Conntrack::new(&lost_ports),
     };
+    let bridges = startup.sinks.bridges.subscribe();
+    startup.spawn(bridge_classifier::run(
+        config.engine,
+        driver.clone(),
+        local_networks.clone(),
+        bridges,
+    ));
     let (reconciler, helpers) = startup.start_reconciler(features, values, &flows, &probes, &tunnel)?;
     let flow_monitor = FlowMonitor::new(
         reconciler.queries.clone(),
@@ -160,7 +174,7 @@ pub async fn start(
         driver.connected_endpoints(),
     );
     Ok(Network {
-        local_networks: LocalNetworks::new(config.engine, driver.clone(), desired.clone()),
+        local_networks,
         driver,
         data_path_address: config.data_path_address,
         desired,
@@ -404,14 +418,9 @@ impl Startup {
         let (requests, request_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
         let (queries, query_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
         self.spawn(features.ban_table.clone().maintain());
-        let bridges = self.sinks.bridges.subscribe();
-        self.spawn(bridge_classifier::run(
-            self.config.engine.clone(),
-            self.driver.clone(),
-            bridges,
-        ));
         let routes = features.data_plane.flow_routes();
         let ingress_address = self.sinks.ingress_address.subscribe();
+        let gwbridge = self.sinks.gwbridge.subscribe();
         let sources = Sources {
             desired: self.desired.clone(),
             alive: probes.probe.alive.clone(),
@@ -421,7 +430,7 @@ impl Startup {
             tunnel: tunnel.state.clone(),
             dsr: probes.spoof_test.clone(),
             locals: self.driver.connected_endpoints(),
-            firewall: self.spawn_with(|_, status| watcher::run(status, ingress_address)),
+            firewall: self.spawn_with(|_, status| watcher::run(status, ingress_address, gwbridge)),
             ipsec: PolicyEvents::subscribe(),
             ban_table: features.ban_table.status(),
             nft_ended: features.firewall.background_ended(),

@@ -10,6 +10,7 @@ use skep_common::blocking::in_place;
 use skep_docker::engine::Engine;
 use skep_ebpf_loader::Datapath;
 
+use crate::bridges::io::aliases;
 use crate::core::constants::NAMESPACE_FILE;
 use crate::driver::io::local_networks::remove_local_networks;
 use crate::encryption::io::devices;
@@ -39,7 +40,7 @@ impl NetworkCleanup {
     pub async fn remove(&self) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         let networks = remove_local_networks(&self.engine, &self.driver).await;
-        errors.extend(networks.err().map(Into::into));
+        errors.extend(networks.err());
         errors.extend(self.driver.disconnect_all().await.err().map(Into::into));
         errors.extend(in_place(|| Datapath::remove(&self.pin_dir)).err().map(Into::into));
         errors.extend(remove_host_objects(&self.driver).await);
@@ -62,6 +63,7 @@ pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     errors.extend(iptables::remove().await.err().map(Into::into));
     errors.extend(firewalld::remove().await.err().map(Into::into));
     errors.extend(driver.links().remove_routing_rules().await.err().map(Into::into));
+    errors.extend(aliases::remove(driver.links()).await.err().map(Into::into));
     let links = driver.links().remove_node_links().await;
     errors.extend(links.err().map(Into::into));
     errors

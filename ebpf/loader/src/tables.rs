@@ -138,6 +138,8 @@ pub struct RestrictedPort {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GwbridgeEntry {
     pub ifindex: u32,
+    /// Skep's port on the bridge, through which the packets to aliases leave.
+    pub port_ifindex: u32,
     pub mac: [u8; 6],
     /// The host's address on the bridge, with the prefix length of the subnet.
     pub address: Ipv4Net,

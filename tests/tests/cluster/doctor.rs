@@ -82,8 +82,8 @@ const FAULTS: &[(&str, &str, &str)] = &[
     ),
     (
         "docker-user",
-        "iptables -I DOCKER-USER -o docker_gwbridge -p tcp --dport 5432 -j DROP",
-        "iptables -D DOCKER-USER -o docker_gwbridge -p tcp --dport 5432 -j DROP",
+        "iptables -I DOCKER-USER -p tcp --dport 5432 -m connlimit --connlimit-above 2 -j DROP",
+        "iptables -D DOCKER-USER -p tcp --dport 5432 -m connlimit --connlimit-above 2 -j DROP",
     ),
 ];
 

@@ -5,14 +5,15 @@ use anyhow::{Result, ensure};
 use skep_tests::{Cluster, Engine, Node, http, swarm};
 
 /// Stands in for the rules that Engine 29 writes for its bridges, in a table of the same name (moby
-/// daemon/libnetwork/drivers/bridge/internal/nftabler). No other table can override its drops.
+/// daemon/libnetwork/drivers/bridge/internal/nftabler). No other table can override its drops. It has none
+/// for `docker_gwbridge`, because of the options that `traffic.rs` checks.
 const BRIDGE_RULES: &str = r#"
 table ip docker-bridges {
     chain filter-FORWARD {
         type filter hook forward priority filter; policy accept;
-        oifname { "docker0", "docker_gwbridge" } ct state established,related accept
+        oifname "docker0" ct state established,related accept
         iifname "docker0" oifname "docker0" accept
-        oifname { "docker0", "docker_gwbridge" } drop
+        oifname "docker0" drop
     }
     chain nat-POSTROUTING {
         type nat hook postrouting priority srcnat; policy accept;

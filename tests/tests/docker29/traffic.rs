@@ -27,6 +27,10 @@ pub const TESTS: &[Test<Cluster>] = &[
         an_unspecified_subnet_is_any_subnet_of_its_size,
     ),
     slow(
+        "host_ports_are_behind_an_open_bridge",
+        host_ports_are_behind_an_open_bridge,
+    ),
+    slow(
         "only_tasks_with_a_firewall_are_tracked",
         only_tasks_with_a_firewall_are_tracked,
     ),
@@ -68,6 +72,33 @@ fn every_node_serves_the_published_port(cluster: &Cluster) -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn host_ports_are_behind_an_open_bridge(cluster: &Cluster) -> Result<()> {
+    let port = "mode=host,published=8081,target=80";
+    swarm::create(
+        cluster,
+        "direct",
+        &["--mode", "global", "--network", "app", "--publish", port],
+        "2/2",
+    )?;
+    for node in &cluster.nodes {
+        let options = node.docker_ok(&[
+            "network",
+            "inspect",
+            "--format",
+            "{{.Options}}",
+            "docker_gwbridge",
+        ])?;
+        let is_open =
+            options.contains("gateway_mode_ipv4:nat-unprotected") && options.contains("enable_icc:true");
+        ensure!(is_open, "{options}");
+        let replies = cluster
+            .client
+            .get(&format!("http://{}:8081/", node.address()), 1)?;
+        ensure!(replies[0].server_info()?.client == cluster.client.address().to_string());
+    }
+    swarm::remove(cluster, &["direct"])
 }
 
 fn containers_reach_the_outside_by_name(cluster: &Cluster) -> Result<()> {

@@ -185,7 +185,7 @@ fn docker_creates_endpoints_with_allocated_addresses(fixture: &Fixture) -> Resul
         routes.contains("default via 10.0.1.1") && routes.contains("169.254.1.53"),
         "{routes}"
     );
-    let host = fixture.sh("ip -d link show group 29547; ip route; ip neigh")?;
+    let host = fixture.sh("ip -d link show group 29547; ip route show table 29548; ip neigh")?;
     ensure!(
         host.contains("02:42:00:00:00:01") && host.contains("10.0.1.10 dev skep"),
         "{host}"

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::client::replies;
 use skep_tests::suite::{Test, slow};
-use skep_tests::{Cluster, Engine, Node, swarm, until};
+use skep_tests::{Cluster, Engine, Node, swarm, systemd_resolved, until};
 
 use self::table::{Outcome, Probe, ROWS, Row};
 use super::{build_images, concurrently};
@@ -24,6 +24,7 @@ pub const TESTS: &[Test<()>] = &[slow("host_configurations", compare)];
 /// The time for one outcome.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const OVERLAY_SUBNET: &str = "10.90.0.0/24";
+const HOSTS: &str = "192.0.2.77 host.example";
 
 /// The client connects from the internet's address when it dials the first node's second address.
 const CLIENT_SETUP: &str = "ip address add 169.254.169.254/32 dev lo
@@ -36,6 +37,7 @@ const CLIENT_SETUP: &str = "ip address add 169.254.169.254/32 dev lo
 
 /// Gives the first node second addresses, and a VPN. No rule uses the VPN's routing table yet.
 const NODE_SETUP: &str = "ip address add 192.168.50.101/24 dev eth0
+    ip address add 192.168.50.102/24 dev eth0
     ip address add 2001:db8:50::1/64 dev eth0 nodad
     ip address add 2001:db8:50::101/64 dev eth0 nodad preferred_lft 0
     ip -6 route add default via 2001:db8:50::250
@@ -77,6 +79,8 @@ fn run_rows(label: &str, is_skep: bool) -> Result<Vec<String>> {
     cluster.client.exec(&["sh", "-ec", CLIENT_SETUP])?.ok()?;
     let _server = cluster.client.start(&["serve", "--address", "::"])?;
     let side = Side::deploy(&cluster, is_skep)?;
+    let _resolved = systemd_resolved::start(side.node(), "DNSStubListenerExtra=172.17.0.1", HOSTS)?;
+    let _node_server = side.node().start_testbox(&["serve", "--port", "8078"])?;
     let name = if is_skep { "Skep" } else { "Swarm" };
     let mut failures = Vec::new();
     for row in ROWS {
@@ -123,9 +127,13 @@ impl<'a> Side<'a> {
             let address = cluster.node(number).docker_ok(&inspect)?;
             Ok((task.id, address))
         };
-        let host_port = "--endpoint-mode dnsrr --publish mode=host,published=8081,target=80";
+        let host_port = "--endpoint-mode dnsrr --publish mode=host,published=8081,target=80 \
+                         --publish mode=host,published=8081,target=80,protocol=udp";
         let (task, near) = start("near", 1, host_port)?;
         let (_, far) = start("far", 2, far_port)?;
+        let machine =
+            format!("ip address add {near}/32 dev lo; ip route add 192.168.50.102 dev eth0 src {near}");
+        cluster.client.exec(&["sh", "-ec", &machine])?.ok()?;
         let format = "{{(index .IPAM.Config 0).Subnet}}";
         let subnet = node.docker_ok(&["network", "inspect", "--format", format, "docker_gwbridge"])?;
         Ok(Self {
@@ -240,6 +248,7 @@ impl<'a> Side<'a> {
         let expected = match outcome {
             Outcome::SeenAs(address) => address,
             Outcome::SeenAsTask => self.addresses[0].as_str(),
+            Outcome::Answered => "answered",
             Outcome::Refused => "refused",
             Outcome::Dropped => "timeout",
         };
@@ -251,6 +260,23 @@ impl<'a> Side<'a> {
         waited.map(drop)
     }
 
+    fn query_systemd_resolved(&self) -> Result<String> {
+        let query = [
+            "exec",
+            &self.task,
+            "busybox",
+            "nslookup",
+            "-type=a",
+            "host.example",
+            "172.17.0.1",
+        ];
+        let output = self.node().engine(&query)?;
+        match output.stdout.contains("192.0.2.77") {
+            true => Ok("answered".to_string()),
+            false => Ok(output.to_string()),
+        }
+    }
+
     /// Returns the client address that the server saw, or the kind of error.
     fn observe(&self, probe: Probe) -> Result<String> {
         let address = match probe {
@@ -258,20 +284,33 @@ impl<'a> Side<'a> {
             Probe::TaskToInternetV6 => "[2001:db8:99::1]",
             Probe::TaskToMetadata => "169.254.169.254",
             Probe::TaskToOtherNodesTask => self.addresses[1].as_str(),
-            Probe::LanToHostPort => "192.168.50.1:8081",
+            Probe::TaskToSystemdResolved => return self.query_systemd_resolved(),
+            Probe::NodeToHostPort => "127.0.0.1:8081",
+            Probe::NodeToMachine => self.addresses[0].as_str(),
+            Probe::MachineToNode => "192.168.50.102:8078",
+            Probe::LanToOtherPort | Probe::LanToOtherUdpPort => "192.168.50.1:8079",
+            Probe::LanToHostPort | Probe::TaskToHostPort => "192.168.50.1:8081",
             Probe::InternetToHostPort => "192.168.50.101:8081",
             Probe::InternetToMeshPort => "192.168.50.101:8080",
             Probe::LanToMeshPort | Probe::TaskToMeshPort => "192.168.50.1:8080",
             Probe::NodeToMeshPort => "127.0.0.1:8080",
         };
         let url = format!("http://{address}/");
-        let get = ["get", &url, "--timeout-ms", "2000"];
+        let get = match probe {
+            Probe::LanToOtherUdpPort => ["udp", address, "--timeout-ms", "2000"],
+            _ => ["get", &url, "--timeout-ms", "2000"],
+        };
         let output = match probe {
             Probe::LanToHostPort
             | Probe::LanToMeshPort
+            | Probe::LanToOtherPort
+            | Probe::LanToOtherUdpPort
+            | Probe::MachineToNode
             | Probe::InternetToHostPort
             | Probe::InternetToMeshPort => self.cluster.client.testbox(&get)?,
-            Probe::NodeToMeshPort => self.node().testbox(&get)?,
+            Probe::NodeToMeshPort | Probe::NodeToHostPort | Probe::NodeToMachine => {
+                self.node().testbox(&get)?
+            }
             _ => self
                 .node()
                 .engine(&[&["exec", &self.task, "skep-testbox"][..], &get].concat())?,

@@ -1,13 +1,15 @@
 //! Runs the same scripts (`scripts/`) against dockerd's own Swarm mode and against Skep, and compares every
 //! response. `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
 //! `local_volumes.rs` compares the scheduling on several nodes, `resolver.rs` the forwarding of DNS queries,
-//! and `host_configurations.rs` the effect of an administrator's rules.
+//! and `host_configurations.rs` the effect of an administrator's rules. `gwbridge.rs` checks that Skep
+//! restores the bridge that Swarm needs.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
 mod compare;
 mod container_probes;
 mod fuzz;
+mod gwbridge;
 mod host_configurations;
 mod http;
 mod known_differences;
@@ -233,6 +235,7 @@ fn main() -> ExitCode {
         suite::run(Fixture::build, tests),
         suite::run_without_fixture(local_volumes::TESTS),
         suite::run_without_fixture(host_configurations::TESTS),
+        suite::run_without_fixture(gwbridge::TESTS),
     ])
 }
 

@@ -21,6 +21,9 @@ pub const TESTS: &[Test<Fixture>] = &[
     gate("host_ports_have_one_owner", |fixture| {
         with_overlay(fixture, ports::have_one_owner)
     }),
+    slow("host_ports_keep_their_allow_list_after_a_redirect", |fixture| {
+        with_overlay(fixture, ports::check_redirected_clients)
+    }),
     slow("host_ports_are_chosen_and_shown", |fixture| {
         with_overlay(fixture, ports::are_chosen_and_shown)
     }),
@@ -135,11 +138,13 @@ fn servers(fixture: &Fixture) -> Result<()> {
     run(node, "caller", "--network apps")?;
     run(node, "inmate", "--network closed")?;
     // A host that came from Swarm has its own bridge, often with a subnet that its administrator chose.
-    node.docker(&words("network rm docker_gwbridge"))?;
-    create_network(
-        node,
-        "--subnet 172.29.5.0/24 -o com.docker.network.bridge.name=docker_gwbridge docker_gwbridge",
-    )?;
+    // The agent may restore the network between the two commands.
+    until("another docker_gwbridge", DEFAULT_TIMEOUT, || {
+        node.docker(&words("network rm docker_gwbridge"))?;
+        let options =
+            "--subnet 172.29.5.0/24 --gateway 172.29.5.1 -o com.docker.network.bridge.name=docker_gwbridge";
+        create_network(node, &format!("{options} docker_gwbridge")).map(Some)
+    })?;
     let pruned = docker(node, &format!("network prune -f --filter label={LABEL}"))?;
     ensure!(!pruned.contains("docker_gwbridge"), "{pruned}");
     sh(node, "echo 1 > /proc/sys/net/ipv4/conf/docker_gwbridge/rp_filter")?;

@@ -7,12 +7,13 @@ use crate::fixture::{Fixture, eventually, sh};
 
 /// Prints the host's configuration, without indexes and random MAC addresses.
 const STATE: &str = r"{
-    ip -4 route show proto 83
+    ip -4 route show table all proto 83
+    ip -4 rule
     ip -4 -brief address | grep ^skep
     ip -o link | sed -n 's/^[0-9]*: \(skep[^:@]*\).*[<,]UP.*\(mtu [0-9]*\).*\(group [^ ]*\).*/\1 \2 \3/p'
     ip -brief link show skep0
     ip -4 neighbour show nud permanent | grep -v skep0
-    grep . /proc/sys/net/ipv4/conf/skep*/forwarding /proc/sys/net/ipv4/conf/skep0/route_localnet
+    grep . /proc/sys/net/ipv4/conf/skep*/forwarding /proc/sys/net/ipv4/conf/skep0/route_localnet | grep -v skep-br
     for link in eth0 skep1 skep-vx skep-vxe; do tc filter show dev $link ingress | grep -o 'name from_[a-z]*'; done
     iptables -S | grep skep
     nft list tables | grep 'skep$'
@@ -21,7 +22,9 @@ const STATE: &str = r"{
 /// Each script runs on the first node. 29547 is the group of the containers' interfaces.
 const FAULTS: &[&str] = &[
     "ip address del 192.168.50.1/24 dev eth0; ip address add 192.168.50.1/24 dev eth0; ip route add default via 192.168.50.250",
-    "ip route flush proto 83",
+    "ip route flush proto 83; ip route flush table 29548; ip rule flush table 29548",
+    "ip link delete skep-br0",
+    "ip link set skep-br0 nomaster",
     "ip address flush dev skep0",
     "ip link set skep0 down; ip link set skep0 up",
     "ip link set skep0 address 02:00:00:00:00:01",

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use skep_tests::{engine, newest_nft, tools};
+use skep_tests::{engine, newest_nft, systemd_resolved, tools};
 
 use super::programs::*;
 use super::purpose::Purpose;
@@ -330,6 +330,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         reason: "tests that it accepts the agent's rules, too",
         source: Source::Custom("mmdebstrap, a few seconds", newest_nft::install),
         is_installed: newest_nft::is_installed,
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
+        name: "systemd-resolved",
+        reason: "tests that tasks reach it on their host",
+        source: Source::Custom("mmdebstrap, a few seconds", systemd_resolved::install),
+        is_installed: systemd_resolved::is_installed,
     },
     Prerequisite {
         purpose: Purpose::Tests,

@@ -10,7 +10,7 @@ use bollard::models::{
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use ipnet::IpNet;
 use serde_json::json;
-use skep_model::{GWBRIDGE, MTU_OPTION, NetworkAssignment, NetworkId};
+use skep_model::{MTU_OPTION, NetworkAssignment, NetworkId};
 
 use super::{DRIVER, Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, ignore_not_found, with_timeout};
 use crate::core::driver_protocol::{self, NETWORK_ID_OPTION, VNI_OPTION};
@@ -20,10 +20,8 @@ pub const OVERLAY_ID_LABEL: &str = "com.docker.skep.network";
 /// Label of this node's instance of a swarm network that does not use Skep's driver. Its value is the
 /// network's id in the swarm. Networks with `config_from` lack the label, because they cannot have labels.
 const NODE_LOCAL_LABEL: &str = "com.docker.skep.node-local";
-/// Marks a `docker_gwbridge` that Skep created.
-const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
-const BRIDGE_DRIVER: &str = "bridge";
-const BRIDGE_NAME_OPTION: &str = "com.docker.network.bridge.name";
+pub(super) const BRIDGE_DRIVER: &str = "bridge";
+pub(super) const BRIDGE_NAME_OPTION: &str = "com.docker.network.bridge.name";
 
 #[derive(Debug, thiserror::Error)]
 pub enum LocalNetworkError {
@@ -62,7 +60,7 @@ pub struct LocalNetwork {
 }
 
 impl Engine {
-    async fn networks(&self, label: Option<&str>) -> Result<Vec<Network>, EngineError> {
+    pub(super) async fn networks(&self, label: Option<&str>) -> Result<Vec<Network>, EngineError> {
         let docker = self.client("list", "networks")?;
         let options = label.map(|label| {
             let filters = HashMap::from([("label", vec![label])]);
@@ -88,7 +86,7 @@ impl Engine {
         }))
     }
 
-    async fn create_network(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
+    pub(super) async fn create_network(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
         let name = request.name.clone();
         let docker = self.client("create network", &name)?;
         let created = with_timeout(
@@ -107,58 +105,8 @@ impl Engine {
     pub async fn bridge_networks(&self) -> Result<HashMap<String, String>, EngineError> {
         let networks = self.networks(None).await?.into_iter();
         let bridges = networks.filter(|network| network.driver.as_deref() == Some(BRIDGE_DRIVER));
-        let entry = |network: Network| {
-            let default = format!("br-{}", network.id?.get(..12)?);
-            let named = network.options.unwrap_or_default().remove(BRIDGE_NAME_OPTION);
-            Some((
-                named.filter(|name| !name.is_empty()).unwrap_or(default),
-                network.name?,
-            ))
-        };
+        let entry = |network: Network| Some((bridge_interface(&network)?, network.name?));
         Ok(bridges.filter_map(entry).collect())
-    }
-
-    /// Creates the network `docker_gwbridge` with Swarm's options, unless it exists.
-    ///
-    /// # Errors
-    /// Fails if the Engine rejects the request.
-    pub async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
-        let networks = self.networks(None).await?;
-        if networks
-            .iter()
-            .any(|network| network.name.as_deref() == Some(GWBRIDGE))
-        {
-            return Ok(());
-        }
-        let options = [
-            (BRIDGE_NAME_OPTION, GWBRIDGE),
-            ("com.docker.network.bridge.enable_icc", "false"),
-            ("com.docker.network.bridge.enable_ip_masquerade", "true"),
-        ];
-        let request = NetworkCreateRequest {
-            name: GWBRIDGE.to_string(),
-            driver: Some(BRIDGE_DRIVER.to_string()),
-            options: Some(
-                options
-                    .map(|(key, value)| (key.to_string(), value.to_string()))
-                    .into(),
-            ),
-            labels: Some([(GWBRIDGE_LABEL.to_string(), String::new())].into()),
-            ..Default::default()
-        };
-        self.create_network(request).await.map(drop)
-    }
-
-    /// Removes `docker_gwbridge` if Skep created it and no container uses it.
-    ///
-    /// # Errors
-    /// Fails if the Engine rejects the request.
-    pub async fn remove_own_gwbridge(&self) -> Result<(), EngineError> {
-        let networks = self.networks(Some(GWBRIDGE_LABEL)).await?;
-        for id in networks.into_iter().filter_map(|network| network.id) {
-            self.remove_network(&id, GWBRIDGE).await?;
-        }
-        Ok(())
     }
 
     /// Lists the local networks of all overlays.
@@ -234,6 +182,18 @@ impl Engine {
             Err(error) if matches!(error.status(), Some(403 | 409)) => Ok(false),
             other => ignore_not_found(other).map(|()| true),
         }
+    }
+}
+
+/// The name of a bridge network's interface.
+pub(super) fn bridge_interface(network: &Network) -> Option<String> {
+    let named = network
+        .options
+        .iter()
+        .find_map(|options| options.get(BRIDGE_NAME_OPTION));
+    match named.filter(|name| !name.is_empty()) {
+        Some(name) => Some(name.clone()),
+        None => Some(format!("br-{}", network.id.as_ref()?.get(..12)?)),
     }
 }
 

@@ -9,7 +9,6 @@ use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
-use skep_network::firewall::core::gwbridge_rules;
 use skep_network::links::core::interfaces::HOST_NAME;
 
 use super::firewall_remedy::{Frontend, open_ports};
@@ -180,7 +179,7 @@ fn check_forwarding(facts: &Facts) -> Option<Finding> {
         }
         FIREWALLD => Advice::run(TRUST_INTERFACES_COMMAND),
         table => format!(
-            "add to table {table}: iifname \"{GATEWAY_BRIDGE}\" accept; iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
+            "add to table {table}: iifname \"{GATEWAY_BRIDGE}\" accept; iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept; oifname \"{GATEWAY_BRIDGE}\" ct state established,related accept; oifname \"{GATEWAY_BRIDGE}\" ct status dnat accept"
         ).into(),
     };
     Some(Finding::error("firewall-forward", text, remedy))
@@ -207,13 +206,13 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
 }
 
 /// Warns about `DOCKER-USER` rules that match less than in Swarm. In the routing mesh, the chain
-/// sees only the first packet of a TCP connection. Packets to host ports leave through `skep0`.
+/// sees only the first packet of a TCP connection.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
     const NEED_WHOLE_CONNECTIONS: [&str; 3] = ["-m connlimit ", "-m connbytes ", "-m string "];
     let saved = facts.saved.iter();
     let rules = saved.flat_map(|saved| iptables::chain_rules(saved, DOCKER_USER));
-    let mut found = gwbridge_rules::find(&facts.saved);
-    found.extend(rules.filter(|rule| NEED_WHOLE_CONNECTIONS.iter().any(|name| rule.contains(*name))));
+    let found =
+        Vec::from_iter(rules.filter(|rule| NEED_WHOLE_CONNECTIONS.iter().any(|name| rule.contains(*name))));
     if found.is_empty() {
         return None;
     }
@@ -221,7 +220,7 @@ fn check_docker_user(facts: &Facts) -> Option<Finding> {
         "these iptables rules match fewer packets than in Swarm: {}",
         found.join("; ")
     );
-    let remedy = "where a rule has -o docker_gwbridge, add one with -o skep0. Rules that count or read connections apply only to ports with mode=host";
+    let remedy = "rules that count or read connections apply only to ports with mode=host";
     Some(Finding::warning("docker-user", text, remedy))
 }
 
@@ -401,10 +400,6 @@ mod tests {
         };
         assert_eq!(named(&["-i eth0 -p tcp -m tcp --dport 5432 -j DROP"]), None);
         let limit = "-p tcp -m connlimit --connlimit-above 2 -j REJECT";
-        let bridge = "-o docker_gwbridge -j DROP";
-        for rule in [limit, bridge] {
-            assert!(named(&[rule]).is_some_and(|text| text.ends_with(rule)), "{rule}");
-        }
-        assert_eq!(named(&[bridge, "-o skep0 -j DROP"]), None);
+        assert!(named(&[limit]).is_some_and(|text| text.ends_with(limit)));
     }
 }

@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::*;
-use skep_network::firewall::core::gwbridge_rules;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
 use super::firewall::host::HostRules;
@@ -101,10 +100,7 @@ fn setting_tokens(container: &ContainerSpec) -> Vec<String> {
 }
 
 fn host_differences(host: &HostRules) -> Vec<String> {
-    let mut notes: Vec<String> = gwbridge_rules::find(&host.v4.filters)
-        .into_iter()
-        .map(|rule| format!("packets to tasks will leave through skep0 instead of {GATEWAY_BRIDGE}, so add a copy of this rule with -o skep0: {rule}"))
-        .collect();
+    let mut notes = Vec::new();
     for flag in ["--dns", "--dns-search", "--dns-opt", "--host-gateway-ip"] {
         if host.dockerd_flags.contains(flag) {
             notes.push(format!(
@@ -161,13 +157,9 @@ mod tests {
     fn host_settings_that_stop_working_are_named() {
         let mut host = HostRules::default();
         host.v6.routes = "fe80::/64 dev docker_gwbridge proto kernel".into();
-        host.v4.filters = vec!["-A DOCKER-USER -s 172.16.0.0/12 -i docker_gwbridge -j DROP".into()];
         assert!(host_differences(&host).is_empty());
-        host.v4
-            .filters
-            .push("-A DOCKER-USER -o docker_gwbridge -j DROP".into());
         host.v6.routes += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
         host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
-        assert_eq!(host_differences(&host).len(), 3);
+        assert_eq!(host_differences(&host).len(), 2);
     }
 }

@@ -2,6 +2,7 @@
 //! `local_networks.rs` and `bridge_classifier.rs` call the Engine, which handlers must never do.
 
 pub(crate) mod bridge_classifier;
+mod gwbridge_network;
 pub(crate) mod handlers;
 pub(crate) mod ipv6_default_route;
 pub(crate) mod local_networks;

@@ -7,7 +7,7 @@ pub(crate) mod confined_host_ports;
 pub(crate) mod conntrack;
 pub(crate) mod docker_dns;
 pub(crate) mod docker_user;
-pub mod gwbridge_rules;
+pub(crate) mod host_port_rule;
 pub(crate) mod input_filter;
 pub(crate) mod iptables_rules;
 pub mod nft_bans;

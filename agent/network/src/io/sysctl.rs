@@ -73,14 +73,14 @@ pub fn has_strict_rp_filter(interface: &str) -> Result<bool, FileError> {
     Ok(read("all")?.max(read(interface)?) == "1")
 }
 
-/// Changes the interface's reverse-path filter from strict to loose. This is needed if packets arrive on this
-/// interface, but their replies leave through another one.
+/// Makes the interface ignore router advertisements. Does nothing on a kernel without IPv6.
 ///
 /// # Errors
-/// When the setting cannot be read or written.
-pub fn allow_asymmetric_routes(interface: &str) -> Result<(), FileError> {
-    if has_strict_rp_filter(interface)? {
-        write_ipv4(interface, "rp_filter", "2")?;
+/// When the setting cannot be written.
+pub fn ignore_router_advertisements(interface: &str) -> Result<(), FileError> {
+    let path = Path::new(IPV6_CONF_DIR).join(interface).join("accept_ra");
+    if path.exists() {
+        write(path, "0")?;
     }
     Ok(())
 }

@@ -74,6 +74,10 @@ impl Datapath {
             program: Program::Uplink,
             ifindex,
         }));
+        desired.extend(tables.gwbridge.as_ref().map(|bridge| AttachPoint {
+            program: Program::BridgePort,
+            ifindex: bridge.port_ifindex,
+        }));
         desired
     }
 

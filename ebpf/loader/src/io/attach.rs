@@ -8,7 +8,7 @@ use std::path::Path;
 use aya::Ebpf;
 use aya::programs::links::{FdLink, LinkError, PinnedLink};
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
-use aya::programs::{LinkOrder, ProgramError, TcAttachType};
+use aya::programs::{LinkOrder, ProgramError};
 use aya::sys::SyscallError;
 
 use crate::io::attach_point::{AttachError, AttachPoint, Attachment, Hook};
@@ -42,7 +42,7 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
     };
     let options = TcAttachOptions::TcxOrder(LinkOrder::first());
     let id = program
-        .attach_with_options(&interface, TcAttachType::Ingress, options)
+        .attach_with_options(&interface, point.program.direction(), options)
         .map_err(failed)?;
     let link = program.take_link(id).map_err(failed)?;
     let link: FdLink = link.try_into().map_err(|source| AttachError::IntoFdLink {

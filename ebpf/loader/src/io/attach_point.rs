@@ -19,7 +19,7 @@ pub enum Hook {
     Clsact,
 }
 
-/// A program and the interface to whose ingress it is attached.
+/// A program and the interface to which it is attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AttachPoint {
     pub program: Program,

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use aya::maps::{MapData, MapError, ProgramArray};
 use aya::pin::PinError;
-use aya::programs::{ProgramError, SchedClassifier};
+use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_common::{FileError, chain};
 use skep_ebpf_common::map_spec::Pinning;
@@ -67,6 +67,7 @@ pub enum Program {
     Overlay,
     Uplink,
     Host,
+    BridgePort,
 }
 
 impl Program {
@@ -75,6 +76,7 @@ impl Program {
         Program::Overlay,
         Program::Uplink,
         Program::Host,
+        Program::BridgePort,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -83,6 +85,14 @@ impl Program {
             Program::Overlay => "from_overlay",
             Program::Uplink => "from_uplink",
             Program::Host => "from_host",
+            Program::BridgePort => "to_bridge_port",
+        }
+    }
+
+    pub(crate) const fn direction(self) -> TcAttachType {
+        match self {
+            Program::BridgePort => TcAttachType::Egress,
+            _ => TcAttachType::Ingress,
         }
     }
 }

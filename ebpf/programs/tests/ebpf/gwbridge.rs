@@ -11,6 +11,7 @@ use crate::netns::command;
 use crate::workloads::*;
 
 const ALIAS: Ipv4Addr = Ipv4Addr::new(172, 18, 255, 254);
+const NEXT_HOP_MAC: &str = "02:42:00:00:00:01";
 
 fn nft(lab: &Lab, line: &str) {
     lab.nodes[0].space.run(|| command(&format!("nft {line}")));
@@ -23,15 +24,23 @@ fn lab() -> Lab {
     lab.network(APP, "10.0.1.0/24", false);
     lab.container(0, &[(APP, app(10))]);
     let space = &lab.nodes[0].space;
-    for (setting, value) in [("ip_forward", "1"), ("conf/all/rp_filter", "2")] {
+    for (setting, value) in [("ip_forward", "1"), ("conf/all/rp_filter", "1")] {
         let written = space.run(|| std::fs::write(format!("/proc/sys/net/ipv4/{setting}"), value));
         written.expect(setting);
     }
     space.ip("link add docker_gwbridge address 02:00:00:00:00:02 up type bridge");
     space.ip("address add 172.18.0.1/16 dev docker_gwbridge");
-    space.ip(&format!("route add {ALIAS} via {MESH} dev skep0"));
+    space.ip("link add skep-br0 up master docker_gwbridge type veth peer name skep-br1");
+    space.ip("link set skep-br1 up");
+    space.ip(&format!(
+        "neighbour add {MESH} lladdr {NEXT_HOP_MAC} dev docker_gwbridge"
+    ));
+    space.ip(&format!(
+        "route add {ALIAS} via {MESH} dev docker_gwbridge onlink"
+    ));
     lab.tables.gwbridge = Some(GwbridgeEntry {
         ifindex: space.ifindex("docker_gwbridge"),
+        port_ifindex: space.ifindex("skep-br0"),
         mac: [2, 0, 0, 0, 0, 2],
         address: "172.18.0.1/16".parse().expect("an address"),
         aliases: [(app(10), ALIAS)].into(),
@@ -42,7 +51,7 @@ fn lab() -> Lab {
             chain skep_forward {{
                 type filter hook forward priority filter; policy drop;
                 iifname docker_gwbridge ip saddr {ALIAS} accept;
-                ct state established,related meta mark set {TRACKED_MARK} accept;
+                oifname docker_gwbridge ct state established,related meta mark set {TRACKED_MARK} accept;
             }};
             chain skep_snat {{ type nat hook postrouting priority srcnat; oifname eth0 masquerade; }};
         }}"
@@ -53,7 +62,7 @@ fn lab() -> Lab {
 }
 
 #[test]
-fn outgoing_connections_arrive_on_the_bridge() {
+fn outgoing_connections_pass_the_bridge_in_both_directions() {
     let lab = lab();
     let container = &lab.containers[0].space;
     serve(&lab.client, 80, "outside");
@@ -66,6 +75,22 @@ fn outgoing_connections_arrive_on_the_bridge() {
 fn other_machines_do_not_reach_an_alias_without_the_firewall() {
     let mut lab = lab();
     nft(&lab, "flush ruleset");
+    lab.client
+        .ip(&format!("route add {ALIAS} via {}", node_address(1)));
+    assert!(!ping(&lab.client, ALIAS));
+    assert_eq!(lab.nodes[0].drops(DropReason::OtherNetwork), 1);
+}
+
+#[test]
+fn only_the_host_itself_counts_as_the_host() {
+    let mut lab = lab();
+    nft(&lab, "flush ruleset");
+    assert!(ping(&lab.nodes[0].space, ALIAS));
+    // Docker's rules stay when Skep's table is deleted, and may give a packet the host's address.
+    nft(
+        &lab,
+        "table ip docker { chain snat_all { type nat hook postrouting priority srcnat; masquerade; }; }",
+    );
     lab.client
         .ip(&format!("route add {ALIAS} via {}", node_address(1)));
     assert!(!ping(&lab.client, ALIAS));

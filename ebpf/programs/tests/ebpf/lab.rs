@@ -71,15 +71,16 @@ impl Node {
         self.pins().join(map.name())
     }
 
-    /// Returns the node's loaded programs. They are recognized by their flow maps, because other programs on
+    /// Returns the node's loaded programs. They are recognized by their maps, because other programs on
     /// this machine may have the same names.
     pub fn programs(&self) -> Vec<ProgramInfo> {
-        let flows = MapInfo::from_pin(self.pin(maps::FLOWS))
-            .expect("a pinned map")
-            .id();
+        let own = [self.pin(maps::FLOWS), self.pin(maps::DROPS)].map(|pin| {
+            let info = MapInfo::from_pin(pin);
+            info.expect("a pinned map").id()
+        });
         let uses_them = |program: &ProgramInfo| {
             let maps = program.map_ids().ok().flatten();
-            maps.is_some_and(|maps| maps.contains(&flows))
+            maps.is_some_and(|maps| maps.iter().any(|map| own.contains(map)))
         };
         // Other programs may be unloaded while they are listed.
         loaded_programs().flatten().filter(uses_them).collect()

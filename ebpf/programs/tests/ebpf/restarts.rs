@@ -299,8 +299,11 @@ fn code(object: &[u8]) -> Vec<Range<usize>> {
     sections
 }
 
+/// The ids of the attached programs. The lab has no bridge.
 fn programs(node: &Node) -> Vec<u32> {
-    node.programs().iter().map(|program| program.id()).collect()
+    let mut programs = node.programs();
+    programs.retain(|program| program.name_as_str() != Some(Program::BridgePort.name()));
+    programs.iter().map(|program| program.id()).collect()
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The host configurations, and who reaches whom under each. Add a row for every configuration that a user
 //! reports. `host_configurations.rs` describes the addresses.
 
-use Outcome::{Dropped, Refused, SeenAs, SeenAsTask};
+use Outcome::{Answered, Dropped, Refused, SeenAs, SeenAsTask};
 use Probe::*;
 
 /// A connection that the test makes. "The task" and "the node" are the first node's.
@@ -12,6 +12,16 @@ pub enum Probe {
     TaskToInternetV6,
     TaskToMetadata,
     TaskToOtherNodesTask,
+    /// A DNS query to systemd-resolved at the address of `docker0`.
+    TaskToSystemdResolved,
+    TaskToHostPort,
+    NodeToHostPort,
+    /// The machine is behind the router, and has the same address as the task.
+    NodeToMachine,
+    MachineToNode,
+    /// TCP and UDP to port 8079, which nothing publishes.
+    LanToOtherPort,
+    LanToOtherUdpPort,
     LanToHostPort,
     InternetToHostPort,
     /// Docker's routing mesh needs IPVS, so host ports are the reference.
@@ -21,6 +31,9 @@ pub enum Probe {
     TaskToMeshPort,
 }
 
+/// The host's address on `docker_gwbridge`.
+const GWBRIDGE_ADDRESS: &str = "172.18.0.1";
+
 /// The result of a probe.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome {
@@ -28,6 +41,8 @@ pub enum Outcome {
     SeenAs(&'static str),
     /// The server sees the task's address on the overlay network.
     SeenAsTask,
+    /// A DNS server responds.
+    Answered,
     Refused,
     Dropped,
 }
@@ -45,7 +60,11 @@ impl Probe {
         match self {
             TaskToInternet | TaskToMetadata | NodeToMeshPort | TaskToMeshPort => SeenAs("192.168.50.1"),
             TaskToInternetV6 => SeenAs("2001:db8:50::1"),
-            TaskToOtherNodesTask => SeenAsTask,
+            TaskToOtherNodesTask | MachineToNode => SeenAsTask,
+            NodeToMachine => SeenAs("192.168.50.1"),
+            TaskToSystemdResolved => Answered,
+            TaskToHostPort | NodeToHostPort => SeenAs(GWBRIDGE_ADDRESS),
+            LanToOtherPort | LanToOtherUdpPort => Refused,
             LanToHostPort | LanToMeshPort => SeenAs("192.168.50.250"),
             InternetToHostPort | InternetToMeshPort => SeenAs("203.0.113.1"),
         }
@@ -89,6 +108,7 @@ const THROUGH_VPN: &[(Probe, Outcome)] = &[
     (LanToHostPort, SeenAs("192.168.50.250")),
     (TaskToOtherNodesTask, SeenAsTask),
     (NodeToMeshPort, SeenAs("192.168.50.1")),
+    (TaskToSystemdResolved, Answered),
 ];
 
 /// The outcomes on a host that bans the internet's client.
@@ -182,7 +202,55 @@ pub const ROWS: &[Row] = &[
             (InternetToHostPort, Dropped),
             (LanToMeshPort, SeenAs("192.168.50.250")),
         ],
-        differences: &[(InternetToHostPort, SeenAs("203.0.113.1"))],
+        ..ROW
+    },
+    Row {
+        name: "a rule for the replies to tasks names docker_gwbridge",
+        apply: "iptables -A DOCKER-USER -o docker_gwbridge -s 169.254.169.254 -j DROP",
+        expected: &[
+            (TaskToMetadata, Dropped),
+            (TaskToInternet, SeenAs("192.168.50.1")),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "the firewall checks the reverse path, as on NixOS",
+        apply: "nft 'table inet rpfilter { chain check {
+                    type filter hook prerouting priority mangle + 10; fib saddr . mark . iif oif missing drop
+                }; }'",
+        undo: "nft delete table inet rpfilter",
+        expected: &[
+            (TaskToInternet, SeenAs("192.168.50.1")),
+            (LanToHostPort, SeenAs("192.168.50.250")),
+            (TaskToHostPort, SeenAs(GWBRIDGE_ADDRESS)),
+            (NodeToHostPort, SeenAs(GWBRIDGE_ADDRESS)),
+            // systemd-resolved replies through the interface on which the query arrived.
+            (TaskToSystemdResolved, Answered),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "the kernel checks the reverse path, and a machine has the task's address",
+        apply: "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter",
+        undo: "echo 0 >/proc/sys/net/ipv4/conf/all/rp_filter",
+        expected: &[
+            (NodeToMachine, SeenAs("192.168.50.1")),
+            (MachineToNode, SeenAsTask),
+            (TaskToInternet, SeenAs("192.168.50.1")),
+            (NodeToHostPort, SeenAs(GWBRIDGE_ADDRESS)),
+        ],
+        ..ROW
+    },
+    Row {
+        name: "REDIRECT leads to a host port",
+        apply: "for protocol in tcp udp; do
+                    iptables -t nat -I PREROUTING -p $protocol --dport 8079 -j REDIRECT --to-port 8081
+                done",
+        undo: "iptables -t nat -D PREROUTING 1; iptables -t nat -D PREROUTING 1",
+        expected: &[
+            (LanToOtherPort, SeenAs(GWBRIDGE_ADDRESS)),
+            (LanToOtherUdpPort, SeenAs(GWBRIDGE_ADDRESS)),
+        ],
         ..ROW
     },
     Row {

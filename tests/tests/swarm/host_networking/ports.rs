@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::client::replies;
 use skep_tests::{Node, network, swarm, until};
 
-use super::{GATEWAY, create_network, docker, gwbridge_address, request, run, served, words};
+use super::{GATEWAY, create_network, docker, gwbridge_address, request, run, served, sh, words};
 use crate::DEFAULT_TIMEOUT;
 use crate::fixture::Fixture;
 
@@ -132,6 +132,33 @@ pub fn serve_allowed_ipv6_clients(fixture: &Fixture) -> Result<()> {
     }
     configure("del", "")?;
     fixture.remove(&["limited"])
+}
+
+pub fn check_redirected_clients(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
+    let client = &fixture.cluster.client;
+    let rule = "PREROUTING -p tcp --dport 8244 -j REDIRECT --to-port 8245";
+    sh(node, &format!("iptables -w -t nat -I {rule}"))?;
+    let url = format!("http://{}:8244/", node.address());
+    let create = |name: &str, allowed: &str| {
+        let port = "-p mode=host,published=8245,target=80";
+        fixture.create(
+            name,
+            &words(&format!(
+                "{ON_FIRST_NODE} {port} --label skep.ingress.allow={allowed}"
+            )),
+            "1/1",
+        )
+    };
+    create("admitting", &client.address().to_string())?;
+    served(|| client.testbox(&["get", &url]))?;
+    fixture.remove(&["admitting"])?;
+    create("refusing", "192.0.2.1")?;
+    served(|| node.testbox(&["get", "http://127.0.0.1:8245/"]))?;
+    let output = client.testbox(&["get", &url, "--timeout-ms", "1000"])?;
+    sh(node, &format!("iptables -w -t nat -D {rule}"))?;
+    ensure!(!replies(&output)?[0].ok, "{output}");
+    fixture.remove(&["refusing"])
 }
 
 /// A task sends first from the target port of a port in the routing mesh. So does its successor.

@@ -3,6 +3,7 @@
 //!
 //! Containers have no interface on `docker_gwbridge`. Each endpoint gets an *alias* in the bridge's subnet,
 //! and the data plane translates between the two addresses (`ebpf/programs/src/bin/datapath/gwbridge.rs`).
+//! One port of Skep's on the bridge receives the packets for all aliases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -15,7 +16,7 @@ use skep_model::api::advice::Advice;
 
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::problems::Problem;
-use crate::links::core::interfaces::Snapshot;
+use crate::links::core::interfaces::{Link, Snapshot};
 
 /// The host's bridges, classified using the Engine's list of networks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,27 +43,33 @@ impl Bridges {
         foreign.map(|link| link.index).chain(uplinks).collect()
     }
 
-    /// The data plane's entry for `docker_gwbridge`. Endpoints on internal networks get no alias.
-    pub fn gwbridge_entry(
-        &self,
-        snapshot: &Snapshot,
-        locals: &BTreeMap<String, ConnectedEndpoint>,
-    ) -> Option<GwbridgeEntry> {
+    /// The interface of `docker_gwbridge` and the host's address there, if the bridge can have aliases.
+    pub fn usable_gwbridge<'a>(&self, snapshot: &'a Snapshot) -> Option<(&'a Link, Ipv4Net)> {
         let link = snapshot.by_name(self.gwbridge_name()).filter(|link| link.up)?;
-        let address = link.subnets.iter().find_map(|subnet| match subnet {
-            IpNet::V4(subnet) if alias(*subnet, 0).is_some() => Some(*subnet),
+        link.subnets.iter().find_map(|subnet| match subnet {
+            IpNet::V4(subnet) if alias(*subnet, 0).is_some() => Some((link, *subnet)),
             _ => None,
-        })?;
-        let aliases = locals
-            .values()
-            .filter_map(|local| Some((local.address, alias(address, local.alias_index?)?)));
-        Some(GwbridgeEntry {
-            ifindex: link.index,
-            mac: link.mac.as_slice().try_into().ok()?,
-            address,
-            aliases: aliases.collect(),
         })
     }
+}
+
+/// The data plane's entry for a [usable](Bridges::usable_gwbridge) bridge. Endpoints on internal networks get
+/// no alias.
+pub fn entry(
+    (link, address): (&Link, Ipv4Net),
+    port_ifindex: u32,
+    locals: &BTreeMap<String, ConnectedEndpoint>,
+) -> Option<GwbridgeEntry> {
+    let aliases = locals
+        .values()
+        .filter_map(|local| Some((local.address, alias(address, local.alias_index?)?)));
+    Some(GwbridgeEntry {
+        ifindex: link.index,
+        port_ifindex,
+        mac: link.mac.as_slice().try_into().ok()?,
+        address,
+        aliases: aliases.collect(),
+    })
 }
 
 /// The lowest address in the subnet of `docker_gwbridge` that can be an endpoint's alias. The first eighth of
@@ -84,7 +91,7 @@ fn alias(bridge: Ipv4Net, index: u32) -> Option<Ipv4Addr> {
     Some(Ipv4Addr::from_bits(alias)).filter(|alias| *alias >= first_alias(bridge))
 }
 
-/// The prefixes that cover all aliases. The host routes them to the data plane instead of the bridge.
+/// The prefixes that cover all aliases. The host routes them to Skep's port on the bridge.
 pub fn alias_routes(bridge: Ipv4Net) -> Ipv4Subnets {
     Ipv4Subnets::new(first_alias(bridge), bridge.broadcast(), 0)
 }

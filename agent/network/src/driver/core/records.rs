@@ -15,6 +15,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skep_docker::core::driver_protocol;
 use skep_docker::core::driver_protocol::{NETWORK_ID_OPTION, VNI_OPTION};
+use skep_docker::engine::gwbridge::GwbridgeSpec;
 use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, NetworkId, v4};
 
 use crate::bridges::core::gwbridge::Bridges;
@@ -61,6 +62,8 @@ pub struct DriverRecords {
     /// The most recently assigned container number. All endpoints of a container share its number.
     pub last_container: u32,
     pub bridges: Bridges,
+    /// The network `docker_gwbridge` that Skep has replaced, and restores when the node leaves.
+    pub replaced_gwbridge: Option<GwbridgeSpec>,
 }
 
 /// The settings of the local Docker network that represents an overlay on this node.

@@ -1,7 +1,8 @@
 //! Queries the Engine whenever a bridge appears or disappears, to learn which of the host's bridges belong to
-//! Docker. `bridges/core/gwbridge.rs` uses the result.
+//! Docker. `bridges/core/gwbridge.rs` uses the result. Also notices when `docker_gwbridge` is removed.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_docker::engine::Engine;
@@ -11,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::bridges::core::gwbridge::Bridges;
+use crate::driver::io::local_networks::LocalNetworks;
 use crate::{Driver, NetworkError};
 
 /// How long to wait before classifying a new bridge. Docker creates a bridge before it lists the network, so
@@ -19,24 +21,31 @@ const SETTLE_DELAY: Duration = Duration::from_secs(2);
 /// How often the bridges that are not Docker's are checked again. Docker can adopt such a bridge without any
 /// change to the interfaces.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How often `docker_gwbridge` is checked otherwise. Its removal does not change the interfaces either.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps track of which bridges belong to Docker. `interfaces` has the names of all bridges of the host.
-pub async fn run(engine: Engine, driver: Driver, mut interfaces: watch::Receiver<BTreeSet<String>>) {
+pub async fn run(
+    engine: Engine,
+    driver: Driver,
+    networks: Arc<LocalNetworks>,
+    mut interfaces: watch::Receiver<BTreeSet<String>>,
+) {
     loop {
         let names = interfaces.borrow_and_update().clone();
         sleep(SETTLE_DELAY).await;
+        if let Err(error) = networks.repair_gwbridge().await {
+            tracing::debug!(error = %chain(&error), "cannot repair docker_gwbridge yet");
+        }
         if let Err(error) = classify(&engine, &driver, names).await {
             tracing::debug!(error = %chain(&error), "cannot classify the host's bridges yet");
             continue;
         }
-        let changed = if driver.bridges().await.foreign.is_empty() {
-            interfaces.changed().await
-        } else {
-            timeout(RECHECK_INTERVAL, interfaces.changed())
-                .await
-                .unwrap_or(Ok(()))
+        let interval = match driver.bridges().await.foreign.is_empty() {
+            true => REPAIR_INTERVAL,
+            false => RECHECK_INTERVAL,
         };
-        if changed.is_err() {
+        if matches!(timeout(interval, interfaces.changed()).await, Ok(Err(_))) {
             return;
         }
     }
@@ -60,5 +69,8 @@ async fn classify(
     let gwbridge = networks
         .into_iter()
         .find_map(|(interface, name)| (name == GWBRIDGE).then_some(interface));
+    // The bridge outlasts its network.
+    let gwbridge = gwbridge.or(driver.bridges().await.gwbridge);
+    foreign.remove(gwbridge.as_deref().unwrap_or(GWBRIDGE));
     Ok(driver.set_bridges(Bridges { gwbridge, foreign }).await?)
 }

@@ -6,13 +6,13 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nix::net::if_::if_nametoindex;
 use skep_common::chain;
 use skep_docker::engine::networks::LocalNetworkError;
 use skep_docker::engine::{DRIVER, Engine, EngineError};
 use skep_model::{Assignments, NetworkAssignment, NetworkId};
 use tokio::sync::{Mutex, watch};
 
+use crate::driver::io::gwbridge_network;
 use crate::{DesiredNetworkState, Driver, NetworkError};
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl LocalNetworks {
     ///
     /// # Errors
     /// See [`remove_local_networks`].
-    pub async fn remove_all(&self) -> Result<(), LocalNetworkError> {
+    pub async fn remove_all(&self) -> Result<(), NetworkError> {
         self.is_leaving.store(true, Ordering::Release);
         let _guard = self.lock.lock().await;
         remove_local_networks(&self.engine, &self.driver).await
@@ -67,18 +67,24 @@ impl LocalNetworks {
         // network's subnet. A failure is only logged: containers can run without the bridge, and the network
         // reconciler reports that it is missing.
         if !network.internal
-            && let Err(error) = self.ensure_gwbridge().await
+            && let Err(error) = gwbridge_network::ensure(&self.engine, &self.driver).await
         {
             tracing::warn!(error = %chain(&error), "cannot create docker_gwbridge");
         }
         Ok(engine_id)
     }
 
-    async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
-        if if_nametoindex(self.driver.bridges().await.gwbridge_name()).is_ok() {
+    /// Restores `docker_gwbridge` after it was removed or replaced, if a container needs it.
+    ///
+    /// # Errors
+    /// When the Engine or the kernel refuses a change.
+    pub async fn repair_gwbridge(&self) -> Result<(), NetworkError> {
+        let _guard = self.lock.lock().await;
+        let locals = self.driver.connected_endpoints().borrow().clone();
+        if self.is_leaving.load(Ordering::Acquire) || locals.values().all(|local| local.internal) {
             return Ok(());
         }
-        self.engine.ensure_gwbridge().await
+        gwbridge_network::ensure(&self.engine, &self.driver).await
     }
 
     async fn find_or_create_local_network(
@@ -154,7 +160,7 @@ impl LocalNetworks {
 ///
 /// # Errors
 /// The last error that occurred. The other networks are still removed.
-pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(), LocalNetworkError> {
+pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(), NetworkError> {
     let mut result = Ok(());
     for network in engine.local_networks().await? {
         let removed = engine
@@ -168,8 +174,8 @@ pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(
             Err(error) => result = Err(error),
         }
     }
-    engine.remove_own_gwbridge().await?;
-    result
+    gwbridge_network::release(engine, driver).await?;
+    Ok(result?)
 }
 
 fn is_assigned(assignments: &Assignments, network_id: &NetworkId) -> bool {

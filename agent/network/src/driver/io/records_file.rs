@@ -98,6 +98,7 @@ fn persistent_part(records: &DriverRecords) -> DriverRecords {
     DriverRecords {
         local_networks: records.local_networks.clone(),
         external_networks: records.external_networks.clone(),
+        replaced_gwbridge: records.replaced_gwbridge.clone(),
         ..DriverRecords::default()
     }
 }

@@ -1,13 +1,13 @@
 //! Firewall rules for the containers' aliases on `docker_gwbridge` (`bridges/core/gwbridge.rs`). A
-//! container's IPv4 packets arrive on that bridge from its alias. Packets to an alias leave through `skep0`,
-//! where the data plane takes them.
+//! container's IPv4 packets arrive on that bridge from its alias. Packets to an alias leave through the
+//! bridge, and the data plane takes them at Skep's port.
 
 use std::net::Ipv4Addr;
 
 use skep_ebpf_loader::{GATEWAY_MAC, GwbridgeEntry, TRACKED_MARK};
 
 use crate::bridges::core::gwbridge::first_alias;
-use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
+use crate::links::core::interfaces::ENDPOINT_GROUP;
 
 fn alias_range(bridge: &GwbridgeEntry) -> String {
     format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast())
@@ -27,13 +27,14 @@ pub fn from_aliases(bridge: &GwbridgeEntry) -> String {
 pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str) -> String {
     let index = bridge.ifindex;
     let address = bridge.address.addr();
+    let range = alias_range(bridge);
     let from_aliases = from_aliases(bridge);
-    let to_aliases = format!("oifname \"{HOST_NAME}\" ip daddr {}", alias_range(bridge));
+    let to_aliases = format!("oif {index} ip daddr {range}");
     // The data plane gives this source only to the packets for a container's gateway.
     let gateway_mac = GATEWAY_MAC.map(|byte| format!("{byte:02x}")).join(":");
-    // A reply to a client on the loopback is addressed to 127.0.0.0/8, so the kernel would not route it. The
-    // rules therefore change its destination to the bridge's address, and change it back after routing. The
-    // alternative, `route_localnet`, would expose the loopback to the bridge even after Skep is removed.
+    // The kernel routes no packet with an address in 127.0.0.0/8 through the bridge. So a client on the
+    // loopback has the bridge's address while its packets are routed. The alternative, `route_localnet`, would
+    // expose the loopback to the bridge whenever the firewall is flushed.
     let loopback_reply =
         format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
     format!(
@@ -59,6 +60,11 @@ pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str) -> String {
 \t\t{to_aliases} ct state established,related meta mark set {TRACKED_MARK:#x} accept
 \t\t{to_aliases} ct status dnat meta mark set {TRACKED_MARK:#x}
 \t}}
+\tchain skep_loopback_source {{
+\t\t# Runs before DNAT routes the packet again. A connection's first packet does not match yet.
+\t\ttype filter hook output priority -110; policy accept;
+\t\tip saddr 127.0.0.0/8 ct direction original ct reply ip saddr {range} ip saddr set {address}
+\t}}
 \tchain skep_loopback_routed {{
 \t\ttype filter hook prerouting priority dstnat + 1; policy accept;
 \t\t{loopback_reply} ip daddr set {address}
@@ -69,6 +75,27 @@ pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str) -> String {
 \t}}
 "
     )
+}
+
+/// Wraps `rules`, which translate the host's own connections to aliases, so that they work for clients on the
+/// loopback. Like `skep_loopback_source`, this changes the source. It changes it back if no rule matches.
+pub fn with_loopback_clients(bridge: Option<&GwbridgeEntry>, rules: &str) -> String {
+    let Some(bridge) = bridge.filter(|_| !rules.is_empty()) else {
+        return rules.to_string();
+    };
+    let address = bridge.address.addr();
+    format!(
+        "\t\tip saddr 127.0.0.0/8 ip saddr set {address}
+{rules}\t\tmeta nfproto ipv4 ct original ip saddr 127.0.0.0/8 ip saddr set ct original ip saddr
+"
+    )
+}
+
+/// Returns the rule that closes the bridge, except for published ports. It also protects the containers of
+/// other drivers there, because Docker's own rules do not (`agent/docker/src/engine/gwbridge.rs`).
+pub fn forward_rule(bridge: &GwbridgeEntry) -> String {
+    let index = bridge.ifindex;
+    format!("\t\toif {index} meta nfproto ipv4 ct state new ct status & dnat == 0 counter drop\n")
 }
 
 /// Returns the SNAT rule for connections from containers on Docker's bridges to `docker run -p` ports.

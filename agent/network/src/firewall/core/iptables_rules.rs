@@ -43,8 +43,11 @@ impl Chain {
                     &format!("-o {NAME_PREFIX}+ -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"),
                     COMMENT,
                 ),
-                // Docker's own rules keep the containers on the bridge apart.
                 accept_rule(&format!("-i {GWBRIDGE} ! -o {GWBRIDGE}"), COMMENT),
+                accept_rule(
+                    &format!("-o {GWBRIDGE} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"),
+                    COMMENT,
+                ),
             ],
             // Lets containers reach their node's DNS and metrics.
             Chain::Input => vec![accept_rule(&format!("-i {NAME_PREFIX}+ -d {RESOLVER}"), COMMENT)],

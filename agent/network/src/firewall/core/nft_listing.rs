@@ -11,6 +11,7 @@ use serde_json::Value;
 use skep_model::GWBRIDGE;
 
 use crate::firewall::core::docker_user::{accept_rule, jump_rule};
+use crate::firewall::core::host_port_rule;
 use crate::firewall::core::iptables_rules::{Chain, forwarded_rule};
 use crate::links::core::interfaces::{HOST_NAME, NAME_PREFIX};
 
@@ -86,6 +87,10 @@ impl<'a> Rule<'a> {
             (&[["iifname", "==", name]], &[_], "ACCEPT") if is_skep(name) => forward.next(),
             (&[["oifname", "==", name]], &[_, _], "ACCEPT") if is_skep(name) => forward.nth(1),
             (&[["iifname", "==", GWBRIDGE], ["oifname", "!=", GWBRIDGE]], &[_], "ACCEPT") => forward.nth(2),
+            (&[["oifname", "==", GWBRIDGE]], &[_, _], "ACCEPT") => forward.nth(3),
+            (&[["iifname", "!=", HOST_NAME], ["oifname", "==", bridge]], &[_, _], "ACCEPT") => {
+                Some(host_port_rule::rule(bridge))
+            }
             (&[["oifname", "!=", HOST_NAME], ["daddr", "==", address]], &[_, _], "ACCEPT") => {
                 address.parse().ok().map(accept_rule)
             }
@@ -145,6 +150,13 @@ mod tests {
                 counter,
                 accept
             ]),
+            "return" => json!([
+                meta("oifname", "==", GWBRIDGE),
+                conntrack,
+                comment,
+                counter,
+                accept
+            ]),
             "mesh" => json!([
                 meta("oifname", "!=", "skep0"),
                 daddr,
@@ -177,17 +189,17 @@ mod tests {
         assert_eq!(first_filter(&forward), Some(Chain::DockerUser));
         assert_eq!(plan_forward(&forward), ForwardChange::InsertAt(4));
         assert_eq!(plan_accept(&forward, true, ADDRESS).missing[0].0, 3);
-        let too_late = listed(Chain::Forward, "netbird reject from to bridge");
+        let too_late = listed(Chain::Forward, "netbird reject from to bridge return");
         assert_eq!(plan_forward(&too_late), ForwardChange::InsertAt(2));
     }
 
     #[test]
     fn own_rules_are_recognized() {
         for rules in [
-            "netbird DOCKER-USER mesh DOCKER-FORWARD from to bridge reject",
-            "jump mesh netbird drop bridge to from",
+            "netbird DOCKER-USER mesh DOCKER-FORWARD from to bridge return reject",
+            "jump mesh netbird drop return bridge to from",
             // The first rule is the administrator's.
-            "from netbird DOCKER-USER mesh DOCKER-FORWARD from to bridge",
+            "from netbird DOCKER-USER mesh DOCKER-FORWARD from to bridge return",
         ] {
             let forward = listed(Chain::Forward, rules);
             assert_eq!(plan_forward(&forward), ForwardChange::Keep, "{forward}");

@@ -118,6 +118,10 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let bridge_clients = inputs.gwbridge.map_or_else(String::new, |bridge| {
         alias_chains::bridge_client_rule(bridge, &open)
     });
+    let to_gwbridge = inputs
+        .gwbridge
+        .map_or_else(String::new, alias_chains::forward_rule);
+    let host_clients = alias_chains::with_loopback_clients(inputs.gwbridge, "\t\tjump skep_host_ports\n");
     // The packets of a container that has no alias, and all IPv6 packets, arrive on the container's veth.
     let mut containers = vec![format!("iifgroup {ENDPOINT_GROUP}")];
     containers.extend(inputs.gwbridge.map(from_aliases));
@@ -173,8 +177,8 @@ table inet {TABLE} {{
 \t}}
 \tchain skep_output {{
 \t\ttype nat hook output priority -100; policy accept;
-\t\tip daddr != {RESOLVER} goto skep_host_ports
-\t}}
+\t\tip daddr {RESOLVER} accept
+{host_clients}\t}}
 \tchain skep_snat {{
 \t\t# Runs before Docker masquerades the subnets of its bridges.
 \t\ttype nat hook postrouting priority srcnat - 2; policy accept;
@@ -195,7 +199,7 @@ table inet {TABLE} {{
 \t\ttype filter hook forward priority filter; policy accept;
 \t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
 \t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
-{to_bridges}\t}}
+{to_gwbridge}{to_bridges}\t}}
 \tchain skep_drop_snat_vxlan {{
 \t\ttype filter hook postrouting priority srcnat + 1; policy accept;
 \t\tudp dport {data_path_port} ct status snat counter drop
@@ -226,13 +230,15 @@ fn connected_udp_chain(inputs: &FirewallInputs<'_>) -> String {
     }
     // These ports may have been in the routing mesh when a socket connected.
     let to_mesh = format!("ip daddr {MESH_ADDRESS}");
+    let mut to_aliases = String::new();
     for local in &inputs.locals {
         for record in &local.ports {
             if is_udp(record.port()) && record.host_ip == Ipv4Addr::UNSPECIFIED {
-                rules += &port_rule(record, &to_mesh, alias_of(inputs, local));
+                to_aliases += &port_rule(record, &to_mesh, alias_of(inputs, local));
             }
         }
     }
+    rules += &alias_chains::with_loopback_clients(inputs.gwbridge, &to_aliases);
     // Any other port that has left the routing mesh may now belong to a process of the node.
     let published = inputs.ports.iter().filter(|port| is_udp(**port));
     if let Some(ports) = port_set(published.map(|port| port.number)) {

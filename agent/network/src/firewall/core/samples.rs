@@ -118,6 +118,7 @@ fn host_script() -> String {
     let container = container();
     let gwbridge = GwbridgeEntry {
         ifindex: LOOPBACK_INDEX,
+        port_ifindex: LOOPBACK_INDEX,
         mac: [0; 6],
         address: Ipv4Net::new_assert(NODE, 24),
         aliases: [(container.address, PLACEHOLDER)].into(),

@@ -21,7 +21,7 @@ use crate::firewall::core::iptables_rules::{
     Chain, ForwardChange, bridged_rule, first_filter, forwarded_rule, is_forwarded_rule_first, is_own_rule,
     may_block, plan_forward,
 };
-use crate::firewall::core::nft_listing;
+use crate::firewall::core::{host_port_rule, nft_listing};
 use crate::firewall::io::nftables;
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
@@ -183,6 +183,24 @@ pub(crate) async fn ensure_mesh_rules(address: Option<Ipv4Addr>) -> Result<(), T
     Ok(())
 }
 
+/// Keeps the rule that accepts connections to host ports behind `bridge`. Without a `bridge`, removes it.
+///
+/// # Errors
+/// When iptables refuses.
+pub(crate) async fn ensure_host_port_rule(bridge: Option<&str>) -> Result<(), ToolError> {
+    let forward = list(IPV4, Chain::Forward).await?.unwrap_or_default();
+    let change = host_port_rule::plan(&forward, bridge);
+    for rule in &change.stale {
+        let operation = "remove the rule for host ports";
+        run_checked(IPV4, operation, &["-D", Chain::Forward.name()], rule).await?;
+    }
+    if let Some((number, rule)) = &change.missing {
+        let head = ["-I", Chain::Forward.name(), &number.to_string()];
+        run_checked(IPV4, "add the rule for host ports", &head, rule).await?;
+    }
+    Ok(())
+}
+
 /// Removes Skep's rules from all chains.
 ///
 /// # Errors
@@ -196,6 +214,7 @@ pub async fn remove() -> Result<(), ToolError> {
             }
         }
     }
+    ensure_host_port_rule(None).await?;
     ensure_mesh_rules(None).await
 }
 

@@ -56,10 +56,12 @@ pub async fn initial_user_rules() -> DockerUser {
 }
 
 /// Checks and repairs the firewall until this future is dropped. `ingress_address` is the destination that
-/// `DOCKER-USER` sees for clients of the routing mesh, or `None` while that is unknown.
+/// `DOCKER-USER` sees for clients of the routing mesh, or `None` while that is unknown. `gwbridge` is the
+/// interface of `docker_gwbridge`.
 pub async fn run(
     status: watch::Sender<FirewallStatus>,
     mut ingress_address: watch::Receiver<Option<Ipv4Addr>>,
+    mut gwbridge: watch::Receiver<Option<String>>,
 ) {
     let mut tick = interval(CHECK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -70,6 +72,7 @@ pub async fn run(
         tokio::select! {
             _ = tick.tick() => is_requested = false,
             Ok(()) = ingress_address.changed() => {}
+            Ok(()) = gwbridge.changed() => {}
             result = wait_for_rule_loss(events.as_mut()) => match result {
                 Ok(()) => tick.reset_after(RECHECK_DELAY),
                 Err(error) => {
@@ -84,7 +87,8 @@ pub async fn run(
         }
         let address = *ingress_address.borrow_and_update();
         let has_new_rules = events.as_mut().is_none_or(NftEvents::take_new_rules);
-        check(&status, address, has_new_rules).await;
+        let bridge = gwbridge.borrow_and_update().clone();
+        check(&status, address, bridge.as_deref(), has_new_rules).await;
     }
 }
 
@@ -115,6 +119,7 @@ fn log_events_error(error: &io::Error) {
 async fn check(
     status: &watch::Sender<FirewallStatus>,
     ingress_address: Option<Ipv4Addr>,
+    gwbridge: Option<&str>,
     has_new_rules: bool,
 ) {
     let known = status.borrow().docker_user.unwrap_or_default();
@@ -129,7 +134,7 @@ async fn check(
     });
     // This check comes first, because ports may be open until it ends.
     let user_rules = follow_user_rules(status, known, ingress_address, has_new_rules).await;
-    let (rules, zone) = tokio::join!(ensure_rules(), firewalld::ensure());
+    let (rules, zone) = tokio::join!(ensure_rules(gwbridge), firewalld::ensure());
     let errors = [
         user_rules.err().map(|error| error.to_string()),
         table.err().map(|error| error.to_string()),
@@ -171,9 +176,13 @@ async fn follow_user_rules(
     Ok(())
 }
 
-async fn ensure_rules() -> Result<(), NetworkError> {
+async fn ensure_rules(gwbridge: Option<&str>) -> Result<(), NetworkError> {
     if iptables::ensure().await? && !sysctl::is_forwarding()? {
         sysctl::enable_forwarding()?;
+    }
+    // A new agent does not know the bridge at first, and must not remove the rule then.
+    if gwbridge.is_some() {
+        iptables::ensure_host_port_rule(gwbridge).await?;
     }
     Ok(())
 }

@@ -25,6 +25,9 @@ pub const HOST_NAME: &str = "skep0";
 /// The name of the other end of the node's own veth pair. The data plane's eBPF program is attached to this
 /// end.
 pub const HOST_PEER_NAME: &str = "skep1";
+/// The name of Skep's port on `docker_gwbridge`, which is one end of a veth pair.
+pub const BRIDGE_PORT_NAME: &str = "skep-br0";
+pub const BRIDGE_PORT_PEER_NAME: &str = "skep-br1";
 /// The names of the interfaces that every node has.
 pub const NODE_LINKS: [&str; 4] = [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME];
 /// The MAC address of [`HOST_NAME`]. It is fixed because the eBPF programs contain it, and because udev would
@@ -101,6 +104,8 @@ pub struct Snapshot {
     pub bridges: BTreeSet<String>,
     /// The routes that Skep added to the main table, by destination.
     pub own_routes: BTreeMap<Ipv4Net, Route>,
+    /// The IPv4 addresses of containers that have a route in their own table (`policy_routing.rs`).
+    pub endpoint_routes: BTreeSet<Ipv4Addr>,
     /// The IPv6 addresses of containers to which Skep added a route.
     pub own_routes_v6: BTreeSet<Ipv6Addr>,
 }

@@ -7,7 +7,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use skep_ebpf_loader::{UplinkEntry, UplinkKind};
 use skep_model::{Address, NodeDescription};
 
-use crate::links::core::interfaces::{LOOPBACK_INDEX, Link, LinkLayer, NAME_PREFIX, Snapshot};
+use crate::links::core::interfaces::{
+    BRIDGE_PORT_NAME, LOOPBACK_INDEX, Link, LinkLayer, NAME_PREFIX, Snapshot,
+};
 use crate::peers::core::peer_addresses::is_public;
 
 /// The host's uplinks, and its addresses for published ports.
@@ -164,7 +166,8 @@ fn ports<'a>(snapshot: &'a Snapshot, bridge: &Link) -> impl Iterator<Item = &'a 
 fn has_only_containers(snapshot: &Snapshot, bridge: &Link) -> bool {
     ports(snapshot, bridge).all(|port| {
         let id = port.name.strip_prefix("veth");
-        id.is_some_and(|id| id.len() == 7 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
+        port.name == BRIDGE_PORT_NAME
+            || id.is_some_and(|id| id.len() == 7 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
     })
 }
 

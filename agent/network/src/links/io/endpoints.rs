@@ -10,14 +10,26 @@ use netlink_packet_route::link::{InfoData, InfoVeth};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
-use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
+use netlink_packet_route::route::{RouteProtocol, RouteScope};
+use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use skep_ebpf_loader::GATEWAY_MAC;
 
+use crate::core::constants::ROUTE_PROTOCOL;
 use crate::core::endpoint::{ConnectedEndpoint, mac};
 use crate::io::sysctl;
 use crate::links::core::interfaces::{ENDPOINT_GROUP, Snapshot};
+use crate::links::core::policy_routing::ENDPOINT_TABLE;
 use crate::links::io::netlink::{LinkError, Links, netlink_error};
 use crate::links::io::node_links::set_node_sysctls;
+
+/// The route to a container's address through the host end of its veth, in the main table.
+pub(crate) fn endpoint_route(address: Ipv4Addr, ifindex: u32) -> RouteMessageBuilder<Ipv4Addr> {
+    RouteMessageBuilder::<Ipv4Addr>::new()
+        .destination_prefix(address, 32)
+        .output_interface(ifindex)
+        .scope(RouteScope::Link)
+        .protocol(RouteProtocol::Other(ROUTE_PROTOCOL))
+}
 
 impl Links {
     /// Creates an endpoint's veth pair, and returns the index of the host end. The host end is brought up
@@ -75,7 +87,7 @@ impl Links {
             };
             let is_intact = link.up
                 && link.group == ENDPOINT_GROUP
-                && snapshot.own_routes.contains_key(&local.address.into())
+                && snapshot.endpoint_routes.contains(&local.address)
                 && neighbours
                     .as_ref()
                     .is_none_or(|all| all.contains(&(link.index, local.address.into())));
@@ -103,7 +115,8 @@ impl Links {
         sysctl::configure_container_facing(name)?;
         let up = LinkUnspec::new_with_index(index).link_group(ENDPOINT_GROUP).up();
         self.set("set up", name, up.build()).await?;
-        self.add_route(address, 32, index, None).await?;
+        let route = endpoint_route(address, index).table_id(ENDPOINT_TABLE);
+        self.replace_route(route.build(), address).await?;
         self.add_neighbour(address.into(), index, &mac(address)).await
     }
 

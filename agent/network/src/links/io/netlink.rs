@@ -155,7 +155,7 @@ impl Links {
         Ok(subnets)
     }
 
-    pub(super) async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
+    pub(crate) async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
         let _guard = self.dump_lock.lock().await;
         let messages = self.handle.route().get(all).execute().try_collect().await;
         messages.map_err(netlink_error("list", "routes"))
@@ -286,6 +286,28 @@ fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static,
     let (connection, _handle, messages) = new_multicast_connection(&groups).map_err(LinkError::Open)?;
     tokio::spawn(connection);
     Ok(messages)
+}
+
+pub(super) fn errno(error: &rtnetlink::Error) -> Option<i32> {
+    match error {
+        rtnetlink::Error::NetlinkError(message) => Some(-message.raw_code()),
+        _ => None,
+    }
+}
+
+/// Ignores the error for an interface, route or rule that has vanished since it was listed.
+pub(crate) fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
+    match result {
+        Err(error)
+            if matches!(
+                errno(&error),
+                Some(libc::ENODEV | libc::ENETDOWN | libc::ESRCH | libc::ENOENT)
+            ) =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 pub fn netlink_error<T: ToString + ?Sized>(

@@ -16,6 +16,7 @@ use netlink_packet_route::route::{
 
 use crate::core::constants::ROUTE_PROTOCOL;
 use crate::links::core::interfaces::{Link, LinkLayer, Route, Snapshot, Vxlan};
+use crate::links::core::policy_routing::ENDPOINT_TABLE;
 
 /// Reads an address and its prefix. Prefers IFA_LOCAL, because IFA_ADDRESS may be the address of a
 /// point-to-point peer. Falls back to IFA_ADDRESS, because IPv6 may omit IFA_LOCAL.
@@ -67,6 +68,11 @@ pub fn read_route(route: &RouteMessage, snapshot: &mut Snapshot) {
     match (header.table, header.protocol) {
         (libc::RT_TABLE_MAIN, RouteProtocol::Other(ROUTE_PROTOCOL)) => {
             snapshot.own_routes.insert(destination, Route { ifindex, source });
+        }
+        (_, RouteProtocol::Other(ROUTE_PROTOCOL))
+            if route.attributes.contains(&RouteAttribute::Table(ENDPOINT_TABLE)) =>
+        {
+            snapshot.endpoint_routes.insert(destination.addr());
         }
         (_, RouteProtocol::Kernel | RouteProtocol::Other(ROUTE_PROTOCOL)) => {}
         (libc::RT_TABLE_LOCAL, _) if header.kind == RouteType::Local && destination.prefix_len() == 32 => {

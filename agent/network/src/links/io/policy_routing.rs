@@ -1,4 +1,4 @@
-//! Maintains Skep's routing rule and its table through rtnetlink. `core/policy_routing.rs` says why.
+//! Maintains Skep's routing rules and the table of copies through rtnetlink. `core/policy_routing.rs` says why.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -8,20 +8,22 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
 };
-use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 use rtnetlink::{IpVersion, RouteMessageBuilder};
 
-use crate::core::constants::ROUTE_PROTOCOL;
+use crate::core::constants::{MESH_ADDRESS, RESOLVER, ROUTE_PROTOCOL};
 use crate::links::core::interfaces::{NAME_PREFIX, Snapshot};
-use crate::links::core::policy_routing::{NextHop, Routes, Rule, TABLE, own_priority};
-use crate::links::io::netlink::{LinkError, Links, netlink_error};
+use crate::links::core::policy_routing::{
+    ENDPOINT_TABLE, NextHop, OwnRule, OwnRules, Routes, Rule, TABLE, desired_rules, own_rules,
+};
+use crate::links::io::netlink::{LinkError, Links, errno, netlink_error, unless_gone};
 use crate::links::io::parse::read_hops;
 
 const FAMILIES: [AddressFamily; 2] = [AddressFamily::Inet, AddressFamily::Inet6];
 const OWN: RouteProtocol = RouteProtocol::Other(ROUTE_PROTOCOL);
 
 impl Links {
-    /// Adds, moves or removes Skep's rule, and updates its table. Reads the routes itself, because they may
+    /// Adds, moves or removes Skep's rules, and updates [`TABLE`]. Reads the routes itself, because they may
     /// be newer than `snapshot`.
     ///
     /// # Errors
@@ -31,21 +33,20 @@ impl Links {
         let mut result = Ok(());
         for family in FAMILIES {
             let rules = read_rules(&all, family);
-            let desired = own_priority(&rules);
-            let own = rules.iter().filter(|rule| rule.is_own);
-            let present: Vec<u32> = own.map(|rule| rule.priority).collect();
-            if desired.is_none() && present.is_empty() {
-                continue;
+            let desired = desired_rules(&rules, family == AddressFamily::Inet);
+            let present = own_rules(&rules);
+            let has_copies = |rules: &OwnRules| rules.iter().any(|(kind, _)| *kind == OwnRule::All);
+            if has_copies(&desired) || has_copies(&present) {
+                result = result.and(self.sync_table(snapshot, family, has_copies(&desired)).await);
             }
-            result = result.and(self.sync_table(snapshot, family, desired.is_some()).await);
-            if let Some(priority) = desired.filter(|priority| !present.contains(priority)) {
+            for &(kind, priority) in desired.difference(&present) {
                 let mut request = self.handle.rule().add();
-                *request.message_mut() = rule_message(family, priority);
+                *request.message_mut() = rule_message(family, kind, priority);
                 let added = request.execute().await;
                 added.map_err(netlink_error("add routing rule", &priority))?;
             }
-            for priority in present.into_iter().filter(|priority| Some(*priority) != desired) {
-                self.remove_rule(family, priority).await?;
+            for &(kind, priority) in present.difference(&desired) {
+                self.remove_rule(family, kind, priority).await?;
             }
         }
         result
@@ -58,8 +59,8 @@ impl Links {
     pub async fn remove_routing_rules(&self) -> Result<(), LinkError> {
         let all = self.rules().await?;
         for family in FAMILIES {
-            for rule in read_rules(&all, family).into_iter().filter(|rule| rule.is_own) {
-                self.remove_rule(family, rule.priority).await?;
+            for (kind, priority) in own_rules(&read_rules(&all, family)) {
+                self.remove_rule(family, kind, priority).await?;
             }
         }
         Ok(())
@@ -77,17 +78,22 @@ impl Links {
         }
     }
 
-    async fn remove_rule(&self, family: AddressFamily, priority: u32) -> Result<(), LinkError> {
+    async fn remove_rule(
+        &self,
+        family: AddressFamily,
+        kind: OwnRule,
+        priority: u32,
+    ) -> Result<(), LinkError> {
         let removed = self
             .handle
             .rule()
-            .del(rule_message(family, priority))
+            .del(rule_message(family, kind, priority))
             .execute()
             .await;
         unless_gone(removed).map_err(netlink_error("remove routing rule", &priority))
     }
 
-    /// Makes [`TABLE`] a copy of the main table's routes to Skep's interfaces, or empties it.
+    /// Makes [`TABLE`] a copy of the main table's routes to Skep's interfaces and to aliases, or empties it.
     async fn sync_table(
         &self,
         snapshot: &Snapshot,
@@ -101,7 +107,8 @@ impl Links {
         let mut desired = read_routes(&all, libc::RT_TABLE_MAIN.into());
         desired.retain(|_, hop| {
             let link = snapshot.by_index(hop.ifindex);
-            is_used && link.is_some_and(|link| link.name.starts_with(NAME_PREFIX))
+            let is_own_link = link.is_some_and(|link| link.name.starts_with(NAME_PREFIX));
+            is_used && (is_own_link || hop.gateway == Some(MESH_ADDRESS))
         });
         let mut result = Ok(());
         for (destination, hop) in &desired {
@@ -122,28 +129,6 @@ impl Links {
     }
 }
 
-fn errno(error: &rtnetlink::Error) -> Option<i32> {
-    match error {
-        rtnetlink::Error::NetlinkError(message) => Some(-message.raw_code()),
-        _ => None,
-    }
-}
-
-/// Ignores the error for an interface, route or rule that has vanished since it was listed.
-fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
-    match result {
-        Err(error)
-            if matches!(
-                errno(&error),
-                Some(libc::ENODEV | libc::ENETDOWN | libc::ESRCH | libc::ENOENT)
-            ) =>
-        {
-            Ok(())
-        }
-        result => result,
-    }
-}
-
 fn read_rules(messages: &[RuleMessage], family: AddressFamily) -> Vec<Rule> {
     let read = |message: &RuleMessage| {
         let attributes = &message.attributes;
@@ -154,23 +139,39 @@ fn read_rules(messages: &[RuleMessage], family: AddressFamily) -> Vec<Rule> {
         Rule {
             // The kernel omits the priority 0.
             priority: priority.unwrap_or(0),
-            is_own: attributes.contains(&RuleAttribute::Protocol(OWN))
-                && attributes.contains(&RuleAttribute::Table(TABLE)),
+            own: OwnRule::ALL.into_iter().find(|kind| {
+                let mut own = own_attributes(*kind).into_iter();
+                own.all(|attribute| attributes.contains(&attribute))
+            }),
         }
     };
     let of_family = messages.iter().filter(|message| message.header.family == family);
     of_family.map(read).collect()
 }
 
-fn rule_message(family: AddressFamily, priority: u32) -> RuleMessage {
+/// The attributes that identify one of Skep's rules.
+fn own_attributes(kind: OwnRule) -> Vec<RuleAttribute> {
+    let (table, selector) = match kind {
+        OwnRule::All => (TABLE, None),
+        OwnRule::Forwarded => (ENDPOINT_TABLE, Some(RuleAttribute::Iifname("lo".to_string()))),
+        OwnRule::FromResolver => (ENDPOINT_TABLE, Some(RuleAttribute::Source(RESOLVER.into()))),
+    };
+    let common = [RuleAttribute::Table(table), RuleAttribute::Protocol(OWN)];
+    common.into_iter().chain(selector).collect()
+}
+
+fn rule_message(family: AddressFamily, kind: OwnRule, priority: u32) -> RuleMessage {
     let mut message = RuleMessage::default();
     message.header.family = family;
     message.header.action = RuleAction::ToTable;
-    message.attributes = vec![
-        RuleAttribute::Priority(priority),
-        RuleAttribute::Table(TABLE),
-        RuleAttribute::Protocol(OWN),
-    ];
+    match kind {
+        OwnRule::All => {}
+        // The host's own packets count as coming from `lo`.
+        OwnRule::Forwarded => message.header.flags = RuleFlags::Invert,
+        OwnRule::FromResolver => message.header.src_len = 32,
+    }
+    message.attributes = own_attributes(kind);
+    message.attributes.push(RuleAttribute::Priority(priority));
     message
 }
 
@@ -221,7 +222,7 @@ fn route_message(destination: IpNet, hop: &NextHop) -> RouteMessage {
             let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
                 .destination_prefix(network.addr(), network.prefix_len());
             route = match hop.gateway {
-                Some(gateway) => route.gateway(gateway),
+                Some(gateway) => route.gateway(gateway).onlink(),
                 None => route.scope(RouteScope::Link),
             };
             if let Some(source) = hop.source {

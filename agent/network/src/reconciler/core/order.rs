@@ -161,10 +161,10 @@ pub const STEPS: &[StepSpec] = &[
         .writes(&[RoutedIpv6])
         .needs(&[Step::Interfaces]),
     step(Step::Bridges, "the containers' addresses on docker_gwbridge")
-        .reads(&[Snapshot, BridgeOwners, DriverEndpoints, Uplinks, NodeLinks])
+        .reads(&[Snapshot, BridgeOwners, DriverEndpoints, Uplinks, Mtu])
         .writes(&[Gwbridge, OpenBridges, BridgePorts]),
     // After the steps that add routes, so that a container's routes are copied before it starts.
-    step(Step::PolicyRouting, "the routing rule for containers")
+    step(Step::PolicyRouting, "the routing rules for containers")
         .reads(&[Snapshot])
         .needs(&[Step::Interfaces]),
     step(Step::PortForwarding, "the forwarded ports of the migration")

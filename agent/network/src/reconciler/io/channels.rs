@@ -74,6 +74,8 @@ pub struct Sinks {
     pub other_addresses: watch::Sender<Option<Vec<Address>>>,
     /// The names of the host's bridges.
     pub bridges: watch::Sender<BTreeSet<String>>,
+    /// The interface of `docker_gwbridge`, while containers use it.
+    pub gwbridge: watch::Sender<Option<String>>,
     /// The destination that `DOCKER-USER` sees for clients of the routing mesh.
     pub ingress_address: watch::Sender<Option<Ipv4Addr>>,
 }
@@ -89,6 +91,7 @@ impl Sinks {
             mtu: watch::Sender::new(mtu),
             other_addresses: watch::Sender::default(),
             bridges: watch::Sender::default(),
+            gwbridge: watch::Sender::default(),
             ingress_address: watch::Sender::default(),
         }
     }

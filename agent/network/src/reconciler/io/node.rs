@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::task::block_in_place;
 
 use crate::access::io::deny_list::{BanMaps, BanTable};
+use crate::bridges::io::outage::Outage;
 use crate::core::problems::{Affected, Problem, Problems};
 use crate::datapath::io::maps::DataPlane;
 use crate::dns::io::resolvers::Resolvers;
@@ -52,6 +53,7 @@ pub struct Features {
     pub ingress_ipv6: IngressIpv6,
     pub wrong_ports: WrongPorts,
     pub egress_ipv6: EgressIpv6,
+    pub gwbridge_outage: Outage,
     pub ipv6_servers: Ipv6Servers,
     pub input_filter: InputFilter,
     pub ban_maps: BanMaps,

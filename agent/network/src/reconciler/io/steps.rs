@@ -1,6 +1,7 @@
 //! Connects each step to its feature: reads the step's inputs, calls the feature, and writes the outputs.
 //! `core/order.rs` declares the steps.
 
+mod bridges;
 mod firewall;
 
 use std::net::IpAddr;
@@ -9,10 +10,7 @@ use std::sync::Arc;
 use skep_common::watch_channel::publish;
 
 use crate::NetworkError;
-use crate::access::core::confined_bridges;
 use crate::access::core::deny_list::{DenyRules, DenyTable};
-use crate::bridges::core::gwbridge::missing_aliases;
-use crate::bridges::io::aliases;
 use crate::core::ports::published_ports;
 use crate::core::problems::{Problem, port_advice};
 use crate::datapath::core::tables;
@@ -216,31 +214,6 @@ impl NetworkReconciler {
         );
         let routed = synced.await?;
         run.write(&mut self.values.routed_ipv6, routed);
-        Ok(())
-    }
-
-    async fn bridges(&mut self, run: &mut StepRun) -> StepResult {
-        let snapshot = self.values.snapshot.read(run);
-        let bridges = self.values.bridge_owners.read(run);
-        let locals = self.values.driver_endpoints.read(run);
-        let host = self.values.node_links.read(run).host;
-        let open = bridges.reachable(snapshot, &self.values.uplinks.read(run).entries);
-        run.write(&mut self.values.open_bridges, open);
-        let ports = confined_bridges::find_ports(snapshot, locals);
-        run.write(&mut self.values.bridge_ports, ports);
-        let entry = bridges.gwbridge_entry(snapshot, locals);
-        run.problems.extend(missing_aliases(entry.as_ref(), locals));
-        let aliases = entry.as_ref().map(|entry| entry.aliases.clone());
-        self.driver.set_aliases(aliases.unwrap_or_default());
-        let subnet = entry.as_ref().map(|entry| entry.address);
-        publish(
-            &self.sinks.ingress_address,
-            Some(docker_user::ingress_address(subnet)),
-        );
-        run.write(&mut self.values.gwbridge, entry);
-        if let Some(subnet) = subnet {
-            aliases::route(self.driver.links(), bridges.gwbridge_name(), subnet, host).await?;
-        }
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Translates the IPv4 packets that containers exchange with their host and with the outside, so that the
 //! packets look the same to the host as in Swarm: they arrive on `docker_gwbridge` from an address in its
-//! subnet. Each endpoint has one such address, its alias, so the translation needs no state.
+//! subnet, and leave through that bridge. Each endpoint has one such address, its alias, so the translation
+//! needs no state.
 
 use core::ops::RangeInclusive;
 
@@ -11,14 +12,15 @@ use skep_ebpf_common::{
     TRACKED_MARK,
 };
 use skep_ebpf_programs::family::Ip;
-use skep_ebpf_programs::headers::{FORM_LATER_FRAGMENT, Headers, TCP, UDP};
+use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, FORM_LATER_FRAGMENT, Headers, TCP, UDP};
 use skep_ebpf_programs::packet::{AccessError, Packet};
+use skep_ebpf_programs::parse;
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
-use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, control_port_be};
+use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, control_port_be, host_ifindex};
 use crate::policy;
 use crate::scratch::Scratch;
 use crate::skb::Skb;
@@ -67,22 +69,45 @@ fn translate_source<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdi
     if set_macs(skb, entry.bridge_mac, source_mac).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
-    skb.record_redirect(Redirect::Plain, entry.bridge_ifindex);
-    // SAFETY: the helper takes only numbers. If the bridge is gone, the kernel drops the packet.
-    unsafe { bpf_redirect(entry.bridge_ifindex, u64::from(BPF_F_INGRESS)) };
+    into_ingress(skb, entry.bridge_ifindex)
+}
+
+/// Lets the packet arrive on an interface of the host.
+#[inline(always)]
+fn into_ingress(skb: &mut Skb, ifindex: u32) -> Verdict {
+    skb.record_redirect(Redirect::Plain, ifindex);
+    // SAFETY: the helper takes only numbers. If the interface is gone, the kernel drops the packet.
+    unsafe { bpf_redirect(ifindex, u64::from(BPF_F_INGRESS)) };
     Verdict::REDIRECTED
 }
 
-/// Delivers a packet to a container's alias. The packet must come from the host itself, or have the
-/// firewall's [`TRACKED_MARK`]. So a flushed firewall does not open the containers to other machines.
+/// Passes a packet that leaves the bridge through Skep's port on to [`from_host`]. The packet must come from
+/// the host itself, or have the firewall's [`TRACKED_MARK`]. So a flushed firewall does not open the
+/// containers. The source address proves nothing, because a packet may be forged or masqueraded.
+#[inline(always)]
+pub fn to_port(skb: &mut Skb) -> Verdict {
+    if !skb.is_from_this_host() && skb.mark() != TRACKED_MARK {
+        return Verdict::drop(DropReason::OtherNetwork);
+    }
+    skb.set_mark(TRACKED_MARK);
+    into_ingress(skb, host_ifindex())
+}
+
+/// Whether a frame on Skep's port was routed to an alias. The bridge also floods other frames to that port.
+#[inline(always)]
+pub fn is_for_alias(skb: &Skb) -> bool {
+    skb.ethertype() == ETHERTYPE_IPV4
+        && parse::ethernet(skb).is_some_and(|ethernet| ethernet.destination == GATEWAY_MAC)
+}
+
+/// Delivers a packet that [`to_port`] has admitted to the container with that alias.
 #[inline(always)]
 pub fn from_host(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     let destination_be = scratch.packet.headers.destination_be;
     let Some(entry) = entry_of(destination_be) else {
         return Verdict::drop(DropReason::HostToOverlay);
     };
-    let source_be = scratch.packet.headers.source_be;
-    if entry.alias_be != destination_be || skb.mark() != TRACKED_MARK && !is_host(entry, source_be) {
+    if entry.alias_be != destination_be || skb.mark() != TRACKED_MARK {
         return Verdict::drop(DropReason::OtherNetwork);
     }
     skb.set_mark(0);

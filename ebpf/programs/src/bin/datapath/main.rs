@@ -58,7 +58,7 @@ mod uplink;
 mod verdict;
 mod vip;
 
-use aya_ebpf::bindings::TC_ACT_UNSPEC;
+use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, HOST_V6, OVERLAY_V6, UPLINK_SECONDARY, UPLINK_V6};
@@ -178,6 +178,24 @@ pub fn from_host(context: TcContext) -> i32 {
 #[classifier]
 pub fn from_host_v6(context: TcContext) -> i32 {
     run::<Address>(&context, host::run_v6)
+}
+
+/// Handles packets that the host routes to aliases. Runs on egress of Skep's port on `docker_gwbridge`.
+#[classifier]
+pub fn to_bridge_port(context: TcContext) -> i32 {
+    if !is_active() {
+        return TC_ACT_UNSPEC;
+    }
+    let mut skb = Skb::new(context.skb.skb);
+    if !gwbridge::is_for_alias(&skb) {
+        // The frame is a flooded copy, so it does not count as a drop.
+        return TC_ACT_SHOT;
+    }
+    match gwbridge::to_port(&mut skb) {
+        // `from_host` counts the packet.
+        Verdict::REDIRECTED => TC_ACT_REDIRECT,
+        verdict => finish(&mut skb, verdict),
+    }
 }
 
 #[cfg(not(test))]

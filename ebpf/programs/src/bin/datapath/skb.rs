@@ -129,6 +129,12 @@ impl Skb {
         unsafe { (*self.0).mark = mark };
     }
 
+    /// Whether the host's own stack made the packet. A forwarded or bridged packet has an input interface.
+    #[inline(always)]
+    pub fn is_from_this_host(&self) -> bool {
+        unsafe { (*self.0).ingress_ifindex == 0 }
+    }
+
     /// Whether the packet's type is PACKET_BROADCAST.
     #[inline(always)]
     pub fn is_broadcast(&self) -> bool {

@@ -1,0 +1,88 @@
+//! Plans the rule in FORWARD that accepts connections to host ports before Docker's own rules see them.
+//! Docker's rules drop them if `docker_gwbridge` is not open (`agent/docker/src/engine/gwbridge.rs`). Skep
+//! cannot open a network that has containers. `DOCKER-USER` still comes first.
+
+use crate::firewall::core::iptables_rules::accept_rule;
+use crate::links::core::interfaces::HOST_NAME;
+
+const COMMENT: &str = "skep-ports";
+
+/// The `iptables` arguments of the rule, given the bridge's interface. `nft_listing.rs` recognizes the rule by
+/// its input interface.
+pub fn rule(bridge: &str) -> Vec<String> {
+    accept_rule(
+        &format!("! -i {HOST_NAME} -o {bridge} -m conntrack --ctstate DNAT"),
+        COMMENT,
+    )
+}
+
+/// A change to the rule.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Change {
+    /// The arguments of the rules to delete first.
+    pub stale: Vec<Vec<String>>,
+    /// The rule to insert, with its rule number, which counts from 1.
+    pub missing: Option<(usize, Vec<String>)>,
+}
+
+/// Plans the rule, given the output of `iptables -S FORWARD`. Removes it if there is no `bridge`, or if Docker
+/// has no rules after its jump to `DOCKER-USER`.
+pub fn plan(forward: &str, bridge: Option<&str>) -> Change {
+    // Some versions of iptables print the comment in quotes.
+    let forward = forward.replace('"', "");
+    let comment = format!("--comment {COMMENT} ");
+    let mut others = Vec::new();
+    // Each copy of the rule, with the number of other rules before it.
+    let mut own = Vec::new();
+    for line in forward
+        .lines()
+        .filter_map(|line| line.strip_prefix("-A FORWARD "))
+    {
+        match line.contains(&comment) {
+            true => own.push((others.len(), Vec::from_iter(line.split(' ').map(str::to_string)))),
+            false => others.push(line),
+        }
+    }
+    let positions = || {
+        let earliest = others.iter().rposition(|line| line.ends_with("-j DOCKER-USER"))? + 1;
+        let latest = (earliest..others.len()).find(|&at| others[at].contains("-j DOCKER"))?;
+        Some(earliest..=latest)
+    };
+    let desired = positions().zip(bridge.map(rule));
+    if let (Some((positions, rule)), [(at, present)]) = (&desired, own.as_slice())
+        && positions.contains(at)
+        && present == rule
+    {
+        return Change::default();
+    }
+    Change {
+        stale: own.into_iter().map(|(_, rule)| rule).collect(),
+        missing: desired.map(|(positions, rule)| (positions.end() + 1, rule)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many rules are deleted, and where the rule is inserted.
+    fn planned(rules: &[&str], bridge: Option<&str>) -> (usize, Option<usize>) {
+        let lines = Vec::from_iter(rules.iter().map(|rule| format!("-A FORWARD {rule}")));
+        let change = plan(&lines.join("\n"), bridge);
+        (change.stale.len(), change.missing.map(|(number, _)| number))
+    }
+
+    #[test]
+    fn rule_is_between_the_administrators_rules_and_dockers() {
+        let (user, docker, ban) = ("-j DOCKER-USER", "-j DOCKER-FORWARD", "-s 192.0.2.9/32 -j DROP");
+        let own = &rule("gw").join(" ");
+        assert_eq!(planned(&[user, ban, docker], Some("gw")), (0, Some(3)));
+        assert_eq!(planned(&[user, own, docker], Some("gw")), (0, None));
+        // Docker has restarted.
+        assert_eq!(planned(&[user, docker, own], Some("gw")), (1, Some(2)));
+        assert_eq!(planned(&[own, user, docker], Some("gw")), (1, Some(2)));
+        assert_eq!(planned(&[user, own, docker], Some("other")), (1, Some(2)));
+        assert_eq!(planned(&[user, own, docker], None), (1, None));
+        assert_eq!(planned(&[own, docker], Some("gw")), (1, None));
+    }
+}
