@@ -10,3 +10,4 @@ pub(crate) mod port_owner;
 pub mod sysctl;
 pub mod tcp_diag;
 pub mod tool_error;
+pub(crate) mod tool_timeout;

@@ -9,6 +9,8 @@
 pub const NOT_UP: &str = "the network of this node is not up";
 /// The driver's error when the data plane exists but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";
+/// Follows [`NOT_APPLIED`] somewhere in the error if the data plane was only too slow.
+pub const TIMED_OUT: &str = "timed out";
 /// Substrings of Docker's errors while the agent was down: Docker did not find the driver, or could not
 /// connect to its socket.
 const AGENT_DOWN_ERRORS: [&str; 2] = ["plugin \"skep\" not found", "/skep.sock"];

@@ -1,18 +1,15 @@
-//! Runs the `nft` command with a deadline, on the node and inside containers. The errors "nft did not" and
+//! Runs the `nft` command with a deadline, on the node and inside containers. The errors "nft timed out" and
 //! "nft refused to" come from here. Each feature builds its own scripts.
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::time::timeout;
 
 use crate::core::tool_output::first_error;
 use crate::io::tool_error::ToolError;
-
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::io::tool_timeout::TOOL_TIMEOUT;
 
 /// Runs a script in one transaction. `operation` describes the script in errors.
 ///
@@ -35,9 +32,9 @@ pub(crate) async fn list(options: &[&str], arguments: &[&str]) -> Result<String,
     let operation = "list the host's rules";
     let mut nft = Command::new("nft");
     nft.args(options).arg("list").args(arguments).kill_on_drop(true);
-    let output = timeout(COMMAND_TIMEOUT, nft.output())
-        .await
-        .map_err(|_| ToolError::TimedOut("nft", operation, COMMAND_TIMEOUT))?
+    let output = TOOL_TIMEOUT
+        .run("nft", operation, nft.output())
+        .await?
         .map_err(|source| ToolError::Run("nft", operation, source))?;
     if !output.status.success() {
         let message = first_error(&String::from_utf8_lossy(&output.stderr));
@@ -105,9 +102,7 @@ pub(crate) async fn run_with_input(
         }
     };
     let work = async { tokio::join!(writing, child.wait_with_output()) };
-    let (written, output) = timeout(COMMAND_TIMEOUT, work)
-        .await
-        .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
+    let (written, output) = TOOL_TIMEOUT.run(tool, operation, work).await?;
     let output = output.map_err(run_error)?;
     // Report an error from writing the script only if nft succeeded. If nft refuses a script and exits early,
     // its own message is more useful than "broken pipe".

@@ -186,7 +186,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_is_reported_until_an_update_succeeds() {
-        let failure = Err("nft did not end within 10 s".to_string());
+        let failure = Err("nft timed out: it did not end within 10 s".to_string());
         let mut nft = Fixture::new();
         assert_eq!(nft.sync("rules", HANGS).await, Ok(false));
         nft.ended.changed().await.unwrap();

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use skep_docker::core::autostart::TIMED_OUT;
 use skep_docker::core::driver_protocol::{
     CreateEndpoint, EndpointRef, Join, NetworkRef, ProgramConnectivity,
 };
@@ -99,7 +100,7 @@ impl Driver {
                 return Ok(());
             }
             let ready = timeout(WORK_TIMEOUT, self.wait_for_resolver(plan.address)).await;
-            ready.map_err(|_| DriverError::NotApplied("its DNS did not start in time".to_string()))?
+            ready.map_err(|_| DriverError::NotApplied(format!("the start of its DNS {TIMED_OUT}")))?
         };
         if let Err(error) = connect.await {
             self.disconnect_endpoint(&request.endpoint_id).await?;

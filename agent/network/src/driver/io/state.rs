@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use skep_common::FileError;
 use skep_common::watch_channel::publish;
-use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP};
+use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP, TIMED_OUT};
 use skep_docker::core::driver_protocol;
 use skep_host::error_format::chain;
 use skep_model::NetworkId;
@@ -37,7 +37,8 @@ use crate::links::io::netlink::{LinkError, Links};
 /// after the driver.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call from Docker waits for a running data plane to do its work. An overloaded node needs many
-/// seconds, and a timeout fails the container. The agent gives the whole start of a container a minute.
+/// seconds. A timeout fails a standalone container, and the start of a task is retried. The agent gives each
+/// attempt a minute.
 pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Docker removes a container's network namespace within this time after the container exits. If the
@@ -413,7 +414,7 @@ pub(super) async fn apply(requests: &mpsc::Sender<ApplyRequest>) -> Result<(), D
     let (reply, response) = oneshot::channel();
     requests.send(reply).await.map_err(|_| network_stopped())?;
     let result = timeout(WORK_TIMEOUT, response).await;
-    let result = result.map_err(|_| DriverError::NotApplied("it did not respond in time".to_string()))?;
+    let result = result.map_err(|_| DriverError::NotApplied(format!("it {TIMED_OUT}")))?;
     result
         .map_err(|_| network_stopped())?
         .map_err(DriverError::NotApplied)
@@ -445,6 +446,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stuck_pass_fails_a_container() {
         let error = apply_with_pass_of(Duration::from_secs(3600)).await.unwrap_err();
-        assert!(error.to_string().contains("did not respond in time"), "{error}");
+        assert!(error.to_string().contains(TIMED_OUT), "{error}");
     }
 }

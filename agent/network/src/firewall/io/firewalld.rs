@@ -1,5 +1,5 @@
 //! Makes firewalld trust Skep's interfaces, as dockerd does for its bridges. Otherwise firewalld rejects
-//! containers' packets to the outside and to their node. The errors "firewalld did not" and "firewalld
+//! containers' packets to the outside and to their node. The errors "firewalld timed out" and "firewalld
 //! refused to" come from here. `watcher.rs` decides how often the setting is checked.
 //!
 //! The settings are not permanent: a reload of firewalld or a reboot undoes them.

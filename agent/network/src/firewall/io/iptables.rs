@@ -7,12 +7,10 @@
 use std::io;
 use std::net::Ipv4Addr;
 use std::process::Output;
-use std::time::Duration;
 
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 
 use crate::core::tool_output::first_error;
 use crate::firewall::core::bans;
@@ -25,10 +23,10 @@ use crate::firewall::core::{host_port_rule, nft_listing};
 use crate::firewall::io::nftables;
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
+use crate::io::tool_timeout::TOOL_TIMEOUT;
 
 const IPV4: &str = "iptables";
 const IPV6: &str = "ip6tables";
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps Skep's accept rules at their position in FORWARD, and removes them if they are not needed.
 /// If INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too.
@@ -358,8 +356,6 @@ pub(super) async fn execute(
     mut command: Command,
 ) -> Result<Output, ToolError> {
     command.kill_on_drop(true);
-    let output = timeout(COMMAND_TIMEOUT, command.output())
-        .await
-        .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
+    let output = TOOL_TIMEOUT.run(tool, operation, command.output()).await?;
     output.map_err(|source| ToolError::Run(tool, operation, source))
 }

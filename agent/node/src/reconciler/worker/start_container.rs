@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use skep_docker::core::autostart::{NOT_APPLIED, TIMED_OUT};
 use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
 use skep_model::{Protocol, TaskAssignment, TaskId, TaskState};
@@ -23,6 +24,13 @@ pub const ADDRESS_IN_USE: &str = "Address already in use";
 
 /// How often a container's sockets are polled.
 const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Whether a start that the Engine has refused with this message may succeed later. The Engine passes on the
+/// network driver's errors only as text.
+fn is_transient(message: &str) -> bool {
+    let cause = message.split_once(NOT_APPLIED);
+    message.ends_with(ADDRESS_IN_USE) || cause.is_some_and(|(_, cause)| cause.contains(TIMED_OUT))
+}
 
 impl Worker {
     pub(super) async fn start(&self, task_id: &TaskId, container_id: String) -> Outcome {
@@ -57,7 +65,7 @@ impl Worker {
             Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
                 Outcome::Inspect(container_id)
             }
-            Err(EngineError::Refused { message, .. }) if message.ends_with(ADDRESS_IN_USE) => {
+            Err(EngineError::Refused { message, .. }) if is_transient(&message) => {
                 Outcome::Retry { reason: message }
             }
             Err(EngineError::Refused { message, .. }) => Outcome::Ended {
