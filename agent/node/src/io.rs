@@ -1,6 +1,7 @@
 //! The node's own files in the state directory, and what it reads from the kernel.
 
 pub mod assignment_cache;
+pub mod container_process;
 pub mod container_sockets;
 pub mod dynamic_ports;
 pub mod interface_record;

@@ -8,7 +8,8 @@
 //! which is taken from the event itself.
 //!
 //! If a call about one container fails or hangs, only that container's task is affected. The Engine counts as
-//! lost only when its container list or its event stream fails.
+//! lost only when its container list or its event stream fails. `reconciler/supervisor.rs` then watches the
+//! containers' processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,6 +46,7 @@ mod events;
 mod inspections;
 mod nat_removal;
 mod observe;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 mod worker;
@@ -54,13 +56,11 @@ pub use channels::Channels;
 use events::Event;
 use inspections::Inspections;
 use nat_removal::NatRemoval;
+use supervisor::Supervisor;
 use worker::{Outcome, Worker};
 
 /// How often all containers are listed, regardless of events.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How long the Engine may take to restart. If it is down for longer, the node gets no new tasks.
-const ENGINE_RESTART_GRACE: Duration = Duration::from_secs(15);
 
 /// A create or start call stops counting towards [`parallel_starts`] after this time. Such a call may hang
 /// because its volume's server is down.
@@ -88,6 +88,7 @@ struct Reconciler {
     worker: Arc<Worker>,
     inspections: Inspections,
     observed: Observed,
+    supervisor: Supervisor,
     backoffs: BTreeMap<TaskId, Backoff>,
     started: Instant,
     results: (mpsc::Sender<ActionResult>, mpsc::Receiver<ActionResult>),
@@ -151,10 +152,12 @@ impl Reconciler {
             gateway: setup.gateway,
             calls: TaskTracker::new(),
         };
+        let worker = Arc::new(worker);
         Reconciler {
+            supervisor: Supervisor::new(worker.clone()),
             inspections: Inspections::new(worker.engine.clone()),
             desired: worker.channels.desired.clone(),
-            worker: Arc::new(worker),
+            worker,
             observed: Observed::default(),
             backoffs: BTreeMap::new(),
             started: Instant::now(),
@@ -169,33 +172,24 @@ impl Reconciler {
 
     async fn run_forever(mut self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-        let mut lost_at = Instant::now();
         loop {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
+                    self.supervisor.engine_returned();
                     let problem = self.engine_defect();
-                    self.worker
-                        .channels
-                        .reporter
-                        .set_problem(Component::Engine, problem);
+                    self.worker.channels.reporter.update(|self_report| {
+                        self_report.set_problems(Component::Engine, problem);
+                        self_report.lacks_engine = false;
+                    });
                     let error = self.run_connected(events).await;
-                    lost_at = Instant::now();
+                    self.supervisor.engine_lost();
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
                 }
-                Err(error) => {
-                    tracing::info!(error = %chain(&error), "waiting for the Docker Engine");
-                    if lost_at.elapsed() > ENGINE_RESTART_GRACE {
-                        let problem =
-                            "the Docker Engine of this node does not respond: see systemctl status docker";
-                        self.worker
-                            .channels
-                            .reporter
-                            .set_problem(Component::Engine, Some(problem.to_string()));
-                    }
-                }
+                Err(error) => tracing::info!(error = %chain(&error), "waiting for the Docker Engine"),
             }
-            tokio::time::sleep(backoff.next(rand::random())).await;
+            let delay = tokio::time::sleep(backoff.next(rand::random()));
+            self.supervisor.during(&mut self.observed, delay).await;
         }
     }
 
@@ -210,14 +204,15 @@ impl Reconciler {
 
     /// Subscribes to events before listing the containers, so that no change is missed.
     async fn attach_to_engine(&mut self) -> Result<mpsc::Receiver<Event>, EngineError> {
-        self.worker.engine.negotiate().await?;
-        let info = self.worker.engine.info().await?;
-        self.worker
-            .channels
-            .description
-            .send_replace(Some(info.description));
-        let events = events::subscribe(&self.worker.engine)?;
-        let rows = self.worker.engine.list_task_containers().await?;
+        let worker = self.worker.clone();
+        let attach = async {
+            worker.engine.negotiate().await?;
+            let info = worker.engine.info().await?;
+            worker.channels.description.send_replace(Some(info.description));
+            let events = events::subscribe(&worker.engine)?;
+            Ok::<_, EngineError>((events, worker.engine.list_task_containers().await?))
+        };
+        let (events, rows) = self.supervisor.during(&mut self.observed, attach).await?;
         let exited = rows
             .iter()
             .filter(|row| matches!(row.phase, Phase::Exited { .. }));

@@ -70,6 +70,10 @@ pub struct RequestId {
     pub first_pending: u64,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "few exist at a time, and a box would hide in every match"
+)]
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Change {
     #[prost(message, tag = "2")]

@@ -8,6 +8,11 @@ const DEFAULT_PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 /// socket.
 pub const LABEL: &str = "skep.docker-socket";
 
+/// Whether the source of a bind mount is Docker's socket.
+pub fn is_socket(source: &str) -> bool {
+    DEFAULT_PATHS.contains(&source)
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sockets {
     pub skep: String,
@@ -23,7 +28,7 @@ impl Sockets {
         } else {
             &self.skep
         };
-        (DEFAULT_PATHS.contains(&source) && !DEFAULT_PATHS.contains(&socket.as_str())).then_some(socket)
+        (is_socket(source) && !is_socket(socket)).then_some(socket)
     }
 }
 

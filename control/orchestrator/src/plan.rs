@@ -9,6 +9,7 @@
 
 mod constraint_enforcer;
 mod drain_handover;
+mod engine_outage;
 mod floating_ip;
 mod gateway;
 mod orchestrate;

@@ -87,6 +87,7 @@ pub fn take_over(
     node.down_since = None;
     node.message.clear();
     node.is_isolated = false;
+    node.lacks_engine = false;
     node.address_conflict.clear();
     node.refused_hostname.clear();
     node.has_refused_key = false;

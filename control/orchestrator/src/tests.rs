@@ -12,6 +12,7 @@ mod default_egress;
 mod deny_list;
 mod drain;
 mod encryption;
+mod engine_outage;
 mod explanations;
 mod extreme_values;
 mod feature_level;

@@ -40,4 +40,6 @@ pub struct Container {
     /// The port numbers of all host-mode ports, in order. Empty unless the node chose at least one of them
     /// dynamically.
     pub dynamic_ports: Vec<u32>,
+    /// The stop signal of the service or the image, as a name or a number. Empty for the default.
+    pub stop_signal: String,
 }

@@ -73,6 +73,7 @@ pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
         health_output: health_output.map(summarize).unwrap_or_default(),
         is_data_non_local: labels.contains_key(label::NON_LOCAL_DATA),
         dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
+        stop_signal: config.stop_signal.unwrap_or_default(),
     })
 }
 
@@ -134,6 +135,7 @@ pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
         health_output: String::new(),
         is_data_non_local: labels.contains_key(label::NON_LOCAL_DATA),
         dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
+        stop_signal: String::new(),
     })
 }
 

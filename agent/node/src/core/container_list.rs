@@ -31,6 +31,7 @@ pub fn without_inspection(cached: Option<&Container>, row: Container) -> Contain
         (Phase::Exited { .. }, _) => cached.clone(),
         (Phase::Running { .. }, Phase::Running { .. }) => Container {
             phase: cached.phase.clone(),
+            stop_signal: cached.stop_signal.clone(),
             health_output: cached.health_output.clone(),
             ..row
         },
@@ -60,6 +61,7 @@ mod tests {
             health_output: String::new(),
             is_paused: false,
             is_data_non_local: false,
+            stop_signal: String::new(),
             dynamic_ports: Vec::new(),
         }
     }

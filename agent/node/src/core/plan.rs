@@ -30,6 +30,9 @@ pub const WITHDRAW_DEADLINE_MS: Millis = 2000;
 /// How long the node waits for a task to open its port before the task counts as running anyway.
 pub const LISTEN_DEADLINE_MS: Millis = 5000;
 
+/// The error of a task whose exit the node has noticed without the Engine.
+pub const PROCESS_ENDED: &str = "the process ended while the Docker Engine did not respond";
+
 /// The containers that exist, and what this node remembers about its own actions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
@@ -414,7 +417,10 @@ fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, obse
                 code,
                 has_run: reporter.reached(TaskState::Running),
                 is_interrupted: observed.interrupted.contains(&task_id),
-                was_unhealthy: observed.statuses.get(&task_id).is_some_and(|s| s.unhealthy),
+                was_unhealthy: observed
+                    .statuses
+                    .get(&task_id)
+                    .is_some_and(|s| s.unhealthy && s.err != PROCESS_ENDED),
             };
             match exit.error(reporter.task, container) {
                 Some(err) => reporter.report(TaskState::Failed, "started", err, Some(container)),

@@ -98,6 +98,8 @@ pub struct SelfReport {
     pub unenforced: Option<Unenforced>,
     /// See [`NodeDescription::paused_tasks`].
     pub paused_tasks: Vec<String>,
+    /// See [`NodeStatus::lacks_engine`].
+    pub lacks_engine: bool,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
     pub unreachable_nodes: Option<BTreeSet<u32>>,
 }
@@ -171,6 +173,7 @@ impl SelfReport {
                 .problems
                 .keys()
                 .any(|component| component.blocks_scheduling()),
+            lacks_engine: self.lacks_engine,
             reach: self.unreachable_nodes.as_ref().map(|nodes| Reachability {
                 unreachable: nodes.iter().copied().collect(),
             }),

@@ -72,6 +72,7 @@ mod tests {
             health_output: String::new(),
             is_paused: false,
             is_data_non_local: false,
+            stop_signal: String::new(),
             dynamic_ports: Vec::new(),
         });
         let observed = Observed {

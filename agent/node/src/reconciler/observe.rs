@@ -15,7 +15,8 @@ use crate::core::container_list::{needs_inspection, without_inspection};
 
 impl Reconciler {
     pub(super) async fn list_containers(&mut self) -> Result<(), EngineError> {
-        let rows = self.worker.engine.list_task_containers().await?;
+        let list = self.worker.engine.list_task_containers();
+        let rows = self.supervisor.during(&mut self.observed, list).await?;
         self.handle_list(rows);
         Ok(())
     }
@@ -23,6 +24,7 @@ impl Reconciler {
     pub(super) fn handle_list(&mut self, rows: Vec<Container>) {
         let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
         self.observed.containers.retain(|id, _| listed.contains(id));
+        self.supervisor.retain(|id| listed.contains(id));
         for row in rows {
             if needs_inspection(self.observed.containers.get(&row.id), &row) {
                 self.inspections.inspect_listed(row);
@@ -101,6 +103,7 @@ impl Reconciler {
         let containers = &mut self.observed.containers;
         match inspected.result {
             Ok(Some(container)) => {
+                self.supervisor.track(&container);
                 containers.insert(container.id.clone(), container);
             }
             Ok(None) => self.needs_network_cleanup |= containers.remove(&inspected.container_id).is_some(),

@@ -2,6 +2,7 @@
 
 mod container_events;
 mod create_start;
+mod engine_outage;
 mod fake_engine;
 mod image_pull;
 mod stop_remove;
@@ -226,6 +227,17 @@ async fn failing_start_is_reported_and_retried() {
         ""
     );
     assert_eq!(node.engine.count(CREATE), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_of_the_network_driver_fails_no_task() {
+    let node = Node::start(&[]);
+    node.assign("slow", Assigned, Some(Fault::RulesTimeOut));
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    let status = node.reaches("slow", Starting, SHORT_TIMEOUT).await;
+    assert!(status.err.ends_with("nft timed out"), "{status:?}");
+    node.engine.script().faults.clear();
+    node.reaches("slow", Running, SEVERAL_LIST_INTERVALS).await;
 }
 
 #[tokio::test(start_paused = true)]

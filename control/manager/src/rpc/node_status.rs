@@ -34,6 +34,7 @@ impl NodeStatus {
             description: self.description.clone(),
             address: non_empty(&self.address),
             data_path_address: non_empty(&self.data_path_address),
+            lacks_engine: Some(self.lacks_engine),
             max_level: Some(self.newest_level),
             ..Default::default()
         }

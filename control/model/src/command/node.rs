@@ -64,6 +64,8 @@ pub struct ReportNode {
     pub clock_ahead_s: Option<i64>,
     #[prost(bool, optional, tag = "15")]
     pub is_isolated: Option<bool>,
+    #[prost(bool, optional, tag = "20")]
+    pub lacks_engine: Option<bool>,
 }
 
 /// The keys of a certificate renewal. Both fields are the SHA-256 of a public key.

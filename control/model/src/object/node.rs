@@ -82,6 +82,9 @@ pub struct Node {
     /// Whether overlay networking fails between this node and most of the nodes that it probes.
     #[prost(bool, tag = "23")]
     pub is_isolated: bool,
+    /// Whether the node's Docker Engine has not responded for a minute.
+    #[prost(bool, tag = "45")]
+    pub lacks_engine: bool,
     /// For a node imported from Docker Swarm, its role in that swarm. Cleared once the node's host has joined
     /// this swarm and opened a session.
     #[prost(message, optional, tag = "24")]

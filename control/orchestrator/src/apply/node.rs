@@ -229,6 +229,9 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     if let Some(is_isolated) = c.is_isolated {
         node.is_isolated = is_isolated;
     }
+    if let Some(lacks_engine) = c.lacks_engine {
+        node.lacks_engine = lacks_engine;
+    }
     if c.demoted && node.spec.role() == Role::Worker {
         node.raft_id = 0;
         node.manager_address = String::new();

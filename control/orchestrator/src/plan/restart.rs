@@ -6,6 +6,7 @@
 
 use skep_model::*;
 
+use super::engine_outage;
 use super::round::{Round, Services};
 use crate::service_defaults::RESTART_DELAY;
 use crate::state::*;
@@ -19,7 +20,7 @@ pub const RESTARTS_PER_RUN: u64 = 3;
 pub enum ReplaceReason {
     /// The task failed, completed or was rejected. The restart delay applies.
     Ended,
-    /// The task's node is down, drained or gone. The restart delay does not apply.
+    /// The task's node is down, drained or gone, or lacks its Engine. The restart delay does not apply.
     NodeLost,
     /// The task is outdated because its node missed an update. The restart delay does not apply.
     Outdated,
@@ -30,7 +31,10 @@ pub fn replace_reason(round: &Round, task: &Task) -> Option<ReplaceReason> {
     if !task.node_id.is_empty() && is_lost(round.node(task)) {
         return Some(ReplaceReason::NodeLost);
     }
-    (has_ended(task) || is_evicted(task)).then_some(ReplaceReason::Ended)
+    if has_ended(task) || is_evicted(task) {
+        return Some(ReplaceReason::Ended);
+    }
+    engine_outage::must_move(round.state, task).then_some(ReplaceReason::NodeLost)
 }
 
 /// Whether the node is down, drained or removed, so that its tasks have to leave.
@@ -123,7 +127,8 @@ pub fn delayed_until(round: &Round, slot: &[&Task], task: &Task, reason: Replace
 /// old task has stopped.
 pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
     slot.iter()
-        .any(|t| !should_run(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))
+        .filter(|t| !should_run(t) && !has_ended(t) && is_assigned(t))
+        .any(|t| round.state.may_run(&t.node_id) && !engine_outage::may_overlap(round.state, t))
 }
 
 /// Starts each READY task once its restart delay is over and its predecessor has stopped. The task's desired

@@ -112,6 +112,10 @@ impl SkipCache {
         }
         if self.have_nodes_changed(state) {
             services.extend(state.services.marked(By::Global).map(|service| &service.id));
+            // Whether tasks leave a node without an Engine depends on the state of all nodes.
+            for node in state.nodes.values().filter(|node| node.lacks_engine) {
+                services.extend(state.tasks.by(By::Node, &node.id).map(|task| &task.service_id));
+            }
         }
         // A task that waits for its data depends on a node and on volumes that its service has no task on.
         let waiting = state.tasks.marked(By::Waiting);

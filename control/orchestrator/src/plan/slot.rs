@@ -4,9 +4,9 @@
 
 use skep_model::*;
 
-use super::drain_handover;
 use super::restart::{self, ReplaceReason};
 use super::round::Round;
+use super::{drain_handover, engine_outage};
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 
@@ -57,9 +57,9 @@ fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
     if desired().count() < 2 {
         return desired().next();
     }
-    // While a drain or a rebalance moves the slot to another node, prefer the new task over the old task.
+    // While the slot moves to another node, prefer the new task over the old task.
     let is_moving_away = |task: &Task| {
-        drain_handover::waits_until(round, task).is_some()
+        awaits_replacement(round, task)
             || desired()
                 .any(|t| t.is_rebalance && t.id != task.id && t.meta.created_at >= task.meta.created_at)
     };
@@ -96,10 +96,14 @@ fn is_served(round: &Round, slot: &[&Task], current: &Task) -> bool {
 
 /// Whether the task is running and healthy, and does not have to stop yet.
 pub fn serves(round: &Round, task: &Task) -> bool {
-    let may_stay = || {
-        restart::replace_reason(round, task).is_none() || drain_handover::waits_until(round, task).is_some()
-    };
+    let may_stay = || restart::replace_reason(round, task).is_none() || awaits_replacement(round, task);
     should_run(task) && drain_handover::is_healthy(task) && may_stay()
+}
+
+/// Whether the task must leave its node, but keeps running until its replacement runs.
+fn awaits_replacement(round: &Round, task: &Task) -> bool {
+    drain_handover::waits_until(round, task).is_some()
+        || drain_handover::is_healthy(task) && engine_outage::must_move(round.state, task)
 }
 
 pub fn remove<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
@@ -115,8 +119,7 @@ pub fn shut_down<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
 }
 
 /// Shuts `task` down and creates its successor. If `by_update` is set, the current update monitors the
-/// successor. On a drained node, a `start-first` task keeps running for now (see
-/// [`drain_handover::waits_until`]).
+/// successor. A task that [awaits its replacement](awaits_replacement) keeps running for now.
 pub fn replace<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,
@@ -135,12 +138,17 @@ pub fn replace<'a>(
         slot.last()
             .is_some_and(|newest| restart::should_restart(newest, slot))
     };
-    if drain_handover::waits_until(round, task).is_some() && may_retry() {
+    let awaits = awaits_replacement(round, task);
+    if awaits && may_retry() {
         round.create(CreateTask {
             by_update,
             start_first: true,
             ..new_task(service, slot_key_of(task), restart::is_blocked(round, slot))
         });
+        return;
+    }
+    // Unlike a drain, an outage of the Engine is no reason to stop the last task that works.
+    if awaits && engine_outage::must_move(round.state, task) {
         return;
     }
     round.set_desired_state(task, TaskState::Shutdown);

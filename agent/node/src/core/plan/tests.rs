@@ -99,6 +99,7 @@ impl Engine {
                     health_output: String::new(),
                     is_paused: false,
                     is_data_non_local: false,
+                    stop_signal: String::new(),
                     dynamic_ports: Vec::new(),
                 };
                 containers.insert(id, container);

@@ -19,6 +19,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
+use skep_docker::core::autostart::{NOT_APPLIED, TIMED_OUT};
 use skep_docker::engine::create::label;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
@@ -26,6 +27,8 @@ use tokio::sync::mpsc;
 use crate::reconciler::worker::start_container::ADDRESS_IN_USE;
 
 pub const MISSING_IMAGE: &str = "missing";
+/// No process has this id.
+const UNUSED_PID: u32 = 1 << 30;
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -41,6 +44,8 @@ pub enum Fault {
     NetworkIsGone,
     /// Another container still has the address that the start needs.
     AddressIsTaken,
+    /// The network driver gives up waiting for the container's rules.
+    RulesTimeOut,
     /// An earlier create of the task ends just before this create, without an event.
     WasCreatedBefore,
     /// The container of another task has the name.
@@ -66,6 +71,8 @@ pub struct Script {
     pub late: BTreeSet<String>,
     /// Clearing this ends the streams of events.
     pub followers: Vec<mpsc::UnboundedSender<Value>>,
+    /// The process id of every container.
+    pub pid: Option<u32>,
     /// All calls fail.
     pub is_down: bool,
     /// The release that `/info` reports.
@@ -191,7 +198,7 @@ impl Script {
 
     fn handle_container_request(&mut self, id: &str, verb: &[&str]) -> Option<HttpResponse> {
         if self.faults.get(id) == Some(&Fault::NameIsTaken) {
-            return Some(inspection("other", "created", 0));
+            return Some(inspection("other", "created", UNUSED_PID, 0));
         }
         let Some(&state) = self.states.get(id) else {
             return Some(reply(404, json!({"message": "No such container"})));
@@ -211,10 +218,21 @@ impl Script {
             (["start"], Some(Fault::AddressIsTaken)) => {
                 return Some(reply(403, json!({"message": ADDRESS_IN_USE})));
             }
+            (["start"], Some(Fault::RulesTimeOut)) => {
+                let message = format!("{NOT_APPLIED}: nft {TIMED_OUT}");
+                return Some(reply(500, json!({"message": message})));
+            }
             ([], Some(Fault::RemoveFails)) => {
                 return Some(reply(500, json!({"message": "device or resource busy"})));
             }
-            (["json"], _) => return Some(inspection(id, state, self.exit_code())),
+            (["json"], _) => {
+                return Some(inspection(
+                    id,
+                    state,
+                    self.pid.unwrap_or(UNUSED_PID),
+                    self.exit_code(),
+                ));
+            }
             (["start"], _) => self.set(id, "running", "start"),
             (["stop"], _) => self.set(id, "exited", "die"),
             _ => drop(self.states.remove(id)),
@@ -231,9 +249,9 @@ impl Script {
     }
 }
 
-fn inspection(id: &str, state: &str, exit_code: i64) -> HttpResponse {
-    let state = json!({"Status": state, "Pid": 7, "ExitCode": exit_code});
-    let config = json!({"Labels": {label::TASK_ID: id}});
+fn inspection(id: &str, state: &str, pid: u32, exit_code: i64) -> HttpResponse {
+    let state = json!({"Status": state, "Pid": pid, "ExitCode": exit_code});
+    let config = json!({"Labels": {label::TASK_ID: id}, "StopSignal": "SIGUSR1"});
     let settings = json!({"Networks": {"n1": {}}});
     reply(
         200,

@@ -1,0 +1,101 @@
+//! Watches and signals a container's main process through procfs, without the Docker Engine. All other
+//! processes of the container end before this one does, because it is the init of their PID namespace.
+
+use std::{fs, io};
+
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Process {
+    pid: i32,
+    /// In clock ticks since the boot. It tells this process from a later one with the same id.
+    started_at: u64,
+}
+
+/// Some fields of `/proc/PID/stat`, see proc_pid_stat(5).
+struct Stat {
+    started_at: u64,
+    /// Whether the process only waits to be reaped. The main thread alone may be a zombie earlier.
+    is_zombie: bool,
+}
+
+impl Process {
+    /// Returns `None` unless the process exists and its cgroup is named after the container.
+    pub fn find(container_id: &str, pid: i64) -> Option<Process> {
+        let pid = i32::try_from(pid).ok().filter(|pid| *pid > 1)?;
+        let started_at = read_stat(pid).ok()?.started_at;
+        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+        groups
+            .contains(container_id)
+            .then_some(Process { pid, started_at })
+    }
+
+    pub fn pid(self) -> i64 {
+        self.pid.into()
+    }
+
+    /// Whether the process is known to have ended.
+    pub fn has_ended(self) -> bool {
+        match read_stat(self.pid) {
+            Ok(stat) => stat.is_zombie || stat.started_at != self.started_at,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Sends a signal, unless the process has ended.
+    pub fn signal(self, signal: Signal) -> Result<(), Errno> {
+        if self.has_ended() {
+            return Ok(());
+        }
+        match kill(Pid::from_raw(self.pid), signal) {
+            Err(Errno::ESRCH) => Ok(()),
+            sent => sent,
+        }
+    }
+}
+
+/// Parses a stop signal in Docker's notation, such as `SIGQUIT`, `quit` or `3`. Returns SIGTERM for an empty
+/// text, and for real-time signals, which nix cannot send.
+pub fn stop_signal(text: &str) -> Signal {
+    let name = text.to_ascii_uppercase();
+    let signal = match name.parse::<i32>() {
+        Ok(number) => Signal::try_from(number),
+        Err(_) => format!("SIG{}", name.trim_start_matches("SIG")).parse(),
+    };
+    signal.unwrap_or(Signal::SIGTERM)
+}
+
+fn read_stat(pid: i32) -> io::Result<Stat> {
+    let bytes = fs::read(format!("/proc/{pid}/stat"))?;
+    let text = String::from_utf8_lossy(&bytes);
+    // The process's name is in parentheses, and may contain any character.
+    let fields = Vec::from_iter(text.rsplit(')').next().unwrap_or_default().split_whitespace());
+    let started_at = fields.get(19).and_then(|ticks| ticks.parse().ok());
+    Ok(Stat {
+        started_at: started_at.ok_or(io::ErrorKind::InvalidData)?,
+        is_zombie: (fields[0], fields[17]) == ("Z", "1"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stop_signals_are_parsed_as_in_docker() {
+        assert_eq!(["SIGQUIT", "quit", "3"].map(stop_signal), [Signal::SIGQUIT; 3]);
+        assert_eq!(["", "SIGRTMIN+3"].map(stop_signal), [Signal::SIGTERM; 2]);
+    }
+
+    #[test]
+    fn a_process_of_another_container_or_with_a_reused_id_is_not_taken() {
+        let pid = std::process::id().into();
+        assert_eq!(Process::find("no-such-container", pid), None);
+        let own = Process::find("", pid).unwrap();
+        assert!(!own.has_ended());
+        let started_at = own.started_at - 1;
+        assert!(Process { started_at, ..own }.has_ended());
+    }
+}

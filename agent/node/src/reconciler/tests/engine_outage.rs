@@ -1,0 +1,152 @@
+//! Tests that the node watches and stops a task's process while the Engine hangs. The process is real.
+
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, Command, Stdio};
+
+use nix::sys::signal::Signal;
+use skep_model::TaskState::{Complete, Shutdown};
+use skep_model::{RestartCondition, RestartPolicy, SECOND};
+
+use super::*;
+use crate::core::engine_outage::{REPLACE_AFTER, TAKEOVER_AFTER};
+use crate::core::plan::PROCESS_ENDED;
+
+/// The id of the task and its container. The node looks for it in `/proc/PID/cgroup`, where every line has a
+/// colon.
+const ID: &str = ":";
+/// The node notices within this time that the Engine hangs.
+const DETECTION_TIME: Duration = Duration::from_secs(21);
+
+struct Process(Child);
+
+impl Process {
+    /// Waits for the process on the real clock.
+    fn signal_received(&mut self) -> Option<Signal> {
+        Signal::try_from(self.0.wait().unwrap().signal()?).ok()
+    }
+
+    fn kill(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+/// Starts a task whose process runs `script` and then waits for input. The Engine then hangs.
+async fn hang_with(script: &str) -> (Node, Process) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{script}; echo; read line")]);
+    let mut child = shell
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut output = BufReader::new(child.stdout.take().unwrap());
+    output.read_line(&mut String::new()).unwrap();
+    let node = Node::start(&[(ID, None)]);
+    node.engine.script().pid = Some(child.id());
+    node.reaches(ID, Running, SHORT_TIMEOUT).await;
+    node.engine
+        .script()
+        .held
+        .insert("GET /containers/json".to_string());
+    (node, Process(child))
+}
+
+fn current(node: &Node) -> TaskStatus {
+    node.channels.statuses.borrow()[ID].clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outage_is_reported_after_a_minute_and_the_task_keeps_running() {
+    let (node, mut process) = hang_with("true").await;
+    let lacks_engine = || node.channels.self_report.borrow().lacks_engine;
+    sleep(REPLACE_AFTER).await;
+    assert!(!lacks_engine());
+    sleep(DETECTION_TIME + SETTLE_TIME).await;
+    assert!(lacks_engine());
+    assert_eq!(
+        (current(&node).state(), current(&node).unhealthy),
+        (Running, false)
+    );
+    node.engine.script().held.clear();
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    assert!(!lacks_engine());
+    assert!(process.0.try_wait().unwrap().is_none());
+    process.kill();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_whose_process_ends_loses_its_traffic_and_then_fails() {
+    let (node, mut process) = hang_with("true").await;
+    process.kill();
+    sleep(RELIST_INTERVAL + SHORT_TIMEOUT).await;
+    assert_eq!(
+        (current(&node).state(), current(&node).unhealthy),
+        (Running, true)
+    );
+    let status = node.reaches(ID, Failed, DETECTION_TIME + TAKEOVER_AFTER).await;
+    assert_eq!(status.err, PROCESS_ENDED);
+    assert!(node.channels.problem(Component::Engine).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_depends_on_its_exit_code_waits_a_minute_for_it() {
+    let edits: [fn(&mut TaskAssignment); 2] = [
+        |task| task.desired_state = Complete.into(),
+        |task| {
+            task.spec.restart = Some(RestartPolicy {
+                condition: RestartCondition::OnFailure.into(),
+                ..Default::default()
+            });
+        },
+    ];
+    for edit in edits {
+        let (node, mut process) = hang_with("true").await;
+        node.edit(ID, edit);
+        process.kill();
+        sleep(REPLACE_AFTER).await;
+        assert_eq!(current(&node).state(), Running);
+        node.reaches(ID, Failed, DETECTION_TIME + SETTLE_TIME).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_sends_the_stop_signal_and_kills_after_the_grace_period() {
+    for (script, expected) in [("true", Signal::SIGUSR1), ("trap '' USR1", Signal::SIGKILL)] {
+        let (node, mut process) = hang_with(script).await;
+        sleep(DETECTION_TIME + TAKEOVER_AFTER).await;
+        node.edit(ID, |task| {
+            task.spec.container.stop_grace_period = Some(30 * SECOND);
+            task.desired_state = Shutdown.into();
+        });
+        sleep(Duration::from_secs(25)).await;
+        if expected == Signal::SIGKILL {
+            assert_eq!(current(&node).state(), Running);
+            sleep(Duration::from_secs(10)).await;
+        }
+        // The end of its input stops a process that got no signal.
+        assert_eq!(process.signal_received(), Some(expected));
+        node.reaches(ID, Shutdown, SHORT_TIMEOUT).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_whose_start_is_unanswered_never_counts_as_stopped() {
+    let node = Node::start(&[]);
+    node.assign("starting", Assigned, Some(Fault::StartHangs));
+    node.reaches("starting", Starting, SHORT_TIMEOUT).await;
+    node.engine.script().is_down = true;
+    node.engine.script().followers.clear();
+    sleep(SETTLE_TIME).await;
+    node.assign("new", Assigned, None);
+    for id in ["starting", "new"] {
+        node.set_desired_state(id, Shutdown);
+    }
+    sleep(REPLACE_AFTER * 2).await;
+    let statuses = node.channels.statuses.borrow();
+    assert_eq!(
+        (statuses["starting"].state(), statuses["new"].state()),
+        (Starting, Shutdown)
+    );
+}

@@ -1,0 +1,53 @@
+//! Decides which tasks leave a node whose Docker Engine has not responded for a minute. The node is not down:
+//! its containers still serve, but nothing checks their health or restarts them.
+//!
+//! A running task serves until its replacement runs, however long that takes. The node's agent then stops the
+//! process itself (`agent/node/src/core/engine_outage.rs`). Swarm marks the node as down, and leaves its
+//! containers running.
+
+use skep_model::*;
+
+use crate::state::*;
+use crate::volume_data::records::pins;
+
+/// Whether the task is replaced because of its node's Engine.
+///
+/// Global and pinned tasks stay, because no other node can take them. Jobs stay, because they may still
+/// complete. A task that may be writing to a mount stays until its process has ended.
+pub fn must_move(state: &ClusterState, task: &Task) -> bool {
+    let is_movable = || {
+        let policy = task.spec.restart.as_ref();
+        policy.is_none_or(|policy| policy.condition() != RestartCondition::None)
+            && task.job_iteration.is_none()
+            && !task.preassigned
+            && !pins::is_pinned(state, task)
+            && (task.status.state < TaskState::Starting || !has_writable_mount(task))
+    };
+    // On a drained node, the rules of the drain apply.
+    let is_drained = |node: &Node| node.spec.availability() == Availability::Drain;
+    node_without_engine(state, task).is_some_and(|node| !is_drained(node) && is_movable())
+}
+
+/// Whether the task's successor may start before the task has stopped. An agent that has started during the
+/// outage does not know the task's process, so it can never confirm the stop.
+pub fn may_overlap(state: &ClusterState, task: &Task) -> bool {
+    node_without_engine(state, task).is_some() && !has_writable_mount(task)
+}
+
+/// Returns the task's node if it lacks its Engine. Returns `None` if most nodes cannot work: the cause is then
+/// probably a common one, and moving tasks would overload the remaining nodes.
+fn node_without_engine<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a Node> {
+    let node = state.nodes.get(&task.node_id)?;
+    if !node.lacks_engine || node.state() == NodeState::Down {
+        return None;
+    }
+    let count = |wanted| state.nodes.values().filter(|node| node.state() == wanted).count();
+    (count(NodeState::Unknown) <= count(NodeState::Ready)).then_some(&**node)
+}
+
+fn has_writable_mount(task: &Task) -> bool {
+    let mut mounts = task.spec.container.mounts.iter();
+    mounts.any(|mount| {
+        !mount.read_only && mount.kind() != MountKind::Tmpfs && !docker_socket::is_socket(&mount.source)
+    })
+}
