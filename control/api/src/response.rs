@@ -102,7 +102,9 @@ impl From<ControlError> for ApiError {
     fn from(error: ControlError) -> ApiError {
         match error {
             ControlError::Refused(refused) => ApiError::from(&refused),
-            ControlError::NoLeader | ControlError::Behind(_) => rpc_error(Code::Unknown, &error.to_string()),
+            ControlError::NoLeader | ControlError::CutOff(_) | ControlError::Behind(_) => {
+                rpc_error(Code::Unknown, &error.to_string())
+            }
             ControlError::Timeout(_) => {
                 internal(format!("rpc error: code = DeadlineExceeded desc = {error}"))
             }

@@ -422,7 +422,9 @@ fn membership_info(api: &Api) -> Value {
                 info["Error"] = json!(ControlError::Halted(reason).to_string());
             } else if manager.leader().borrow().is_none() {
                 let notice = manager.notice();
-                let reason = notice.unwrap_or_else(|| ControlError::NoLeader.to_string());
+                let peer = manager.peer_with_leader();
+                let error = peer.map_or(ControlError::NoLeader, ControlError::CutOff);
+                let reason = notice.unwrap_or_else(|| error.to_string());
                 info["Error"] = json!(rpc_error(Code::Unknown, &reason).message);
             }
             info["ControlAvailable"] = Value::Bool(true);

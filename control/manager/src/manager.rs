@@ -15,14 +15,14 @@ use tokio::time::Instant;
 use crate::leader::dispatcher::Dispatcher;
 use crate::node_requests::{LogError, NodeLog, NodeRequests};
 use crate::raft::group::{Group, Leader, LogStats};
+use crate::raft::leader_search;
 use crate::raft::peer_health::Health;
 use crate::raft::propose::{ControlError, Proposer};
-use crate::raft::rollback_detection;
 use crate::rpc::byte_stream::ByteStream;
 use crate::rpc::wire::TunnelRequest;
 
 /// How long a manager that has just started may need to learn the leader and the reachable members.
-const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(6);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A handle to a running manager.
 pub type Manager = Arc<dyn ManagerApi>;
@@ -77,6 +77,8 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn notice(&self) -> Option<String>;
     /// Returns the address of another reachable manager that has a leader with a quorum, or is that leader.
     async fn find_peer_with_leader(&self) -> Option<String>;
+    /// The latest result of [`Self::find_peer_with_leader`], which a manager repeats while it has no leader.
+    fn peer_with_leader(&self) -> Option<String>;
     /// Why this manager stopped, if it did (`crate::raft::halt`).
     fn halted(&self) -> watch::Receiver<Option<String>>;
     /// Suggests a `host:port` where another manager may be listening. This manager tries the address while it
@@ -179,7 +181,11 @@ impl ManagerApi for LocalManager {
     }
 
     async fn find_peer_with_leader(&self) -> Option<String> {
-        rollback_detection::find_peer_with_leader(&self.group).await
+        leader_search::find_peer_with_leader(&self.group).await
+    }
+
+    fn peer_with_leader(&self) -> Option<String> {
+        self.group.peer_with_leader()
     }
 
     fn halted(&self) -> watch::Receiver<Option<String>> {

@@ -16,7 +16,8 @@
 //!   [`election`] (when to campaign), [`quorum_check`] (who responds before a membership change),
 //!   [`request_ids`], [`batcher`] (batches writes), [`leader_transfer`], [`catch_up`] (a new member's
 //!   progress), [`peer_health`] (reachability), [`clock_sync`], [`peer_discovery`] (recovery after all
-//!   addresses have changed).
+//!   addresses have changed), [`step_down`] (replaces a leader that works only in part), [`leader_search`]
+//!   (whether the others have a leader).
 //! - Detecting disk rollbacks: [`log_divergence`] (which leader wrote what), [`high_water_mark`] (the newest
 //!   entry known to be committed), [`log_history`] (combines these two), [`confirmed_entries`] (what each
 //!   member confirmed to this leader), [`rollback_detection`] (queries the other managers),
@@ -34,6 +35,7 @@ pub mod group;
 pub mod halt;
 pub mod handlers;
 pub mod high_water_mark;
+pub mod leader_search;
 pub mod leader_transfer;
 pub mod log;
 pub mod log_divergence;
@@ -53,6 +55,7 @@ pub mod simulation_hooks;
 pub mod snapshot_trigger;
 pub mod state_hash;
 pub mod state_machine;
+pub mod step_down;
 pub mod store;
 pub mod store_encryption;
 pub mod term;

@@ -1,6 +1,7 @@
 //! The managers' side of calls between nodes. In `server/`, `listener.rs` sets the connection timeouts,
 //! `authorization.rs` decides who may call, `node_limits.rs` limits each node, `admission.rs` limits callers
-//! without a certificate, and `ca.rs` issues certificates.
+//! without a certificate, `ca.rs` issues certificates, and `relay.rs` connects nodes to a leader that they
+//! cannot reach.
 
 mod admission;
 mod authorization;
@@ -13,12 +14,14 @@ mod logs;
 mod membership;
 mod node_limits;
 mod raft;
+mod relay;
 mod reverse_tunnel;
 mod session;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use tonic::{Status, Streaming};
 
 use crate::leader::LeaderRunner;
@@ -36,6 +39,10 @@ pub(crate) use authorization::METHODS;
 
 pub use listener::{ServerError, bind, serve};
 
+/// The max number of relayed connections to the leader that are being opened at once. The leader aborts
+/// handshakes if too many from one address are in progress, and this manager needs some for Raft.
+pub const MAX_RELAY_DIALS: usize = 8;
+
 /// State shared by the gRPC services. Each service is implemented on this type, in its own file in `server/`.
 pub struct ServerState {
     pub group: Arc<Group>,
@@ -45,6 +52,8 @@ pub struct ServerState {
     pub authorizer: Arc<Authorizer>,
     pub gate: Arc<Gate>,
     pub admission: Arc<AdmissionControl>,
+    /// Has [`MAX_RELAY_DIALS`] permits.
+    pub relay_dials: Semaphore,
 }
 
 /// Reads the first message of a node's stream. `missing` is the error text if the message times out or the

@@ -12,6 +12,8 @@ const SLOW: &[&str] = &[
     "test(only_failures_use_up_attempts)",
     "test(two_writers_never_run_in_a_thousand_random_histories)",
     "test(large_swarms::quiet_swarm_)",
+    // Minutes of simulated time. The gate has other tests of a leader that steps down.
+    "test(/partial_faults::(elections_back_off|a_leader_that_most|slow_disks)/)",
     // Many ports, connections or restarts. The gate has smaller tests of the same programs.
     "binary(ebpf) & test(/ten_thousand_ports|one_that_the_task_closed|its_task_stay_distinct/)",
     "binary(ebpf) & test(/loses_no_packet|idle_flows_migrate/) - test(upgrade_loses_no_packet_with_clsact)",

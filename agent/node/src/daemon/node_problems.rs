@@ -34,7 +34,8 @@ const RECOVERY_REMEDY: &str = "docs/guides/disaster-recovery.md explains what to
 /// The remedy for a node that reaches no other node. It steers users away from `--force-new-cluster`, which
 /// would create a second swarm if the other managers still work.
 const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/guides/disaster-recovery.md";
-const NO_QUORUM_REMEDY: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/guides/disaster-recovery.md";
+const CUT_OFF_REMEDY: &str = "open TCP 2377 between this manager and the others, in both directions. The swarm works, and needs no recovery";
+const NO_QUORUM_REMEDY: &str = "run `skep status` on the other managers. If they have a leader, open TCP 2377 between them and this manager. Otherwise start the managers that are down. Only if more than half of them are lost for good, see docs/guides/disaster-recovery.md";
 const RECONNECT_REMEDY: &str =
     "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
 const ADDRESS_LOST_REMEDY: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
@@ -228,18 +229,28 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
     let notice = manager.notice();
     found.extend(notice.map(|notice| Finding::warning("manager-data", notice, RECOVERY_REMEDY)));
     if manager.leader().borrow().is_none() {
-        let remedy = if is_isolated(channels) {
-            ISOLATED_REMEDY
-        } else {
-            NO_QUORUM_REMEDY
-        };
-        found.push(Finding::error(
-            "leader",
-            "the swarm has no leader, so it accepts no changes: more than half of its managers must be reachable",
-            format!("{remedy}. {RECONNECT_REMEDY}"),
-        ));
+        found.push(no_leader(manager.peer_with_leader(), is_isolated(channels)));
     }
     found
+}
+
+/// The finding of a manager without a leader. `peer` is the address of another manager that has one.
+fn no_leader(peer: Option<String>, is_isolated: bool) -> Finding {
+    if let Some(peer) = peer {
+        let text =
+            format!("this manager has no contact with the swarm's leader, but the manager at {peer} has");
+        return Finding::error("leader", text, CUT_OFF_REMEDY);
+    }
+    let remedy = if is_isolated {
+        ISOLATED_REMEDY
+    } else {
+        NO_QUORUM_REMEDY
+    };
+    Finding::error(
+        "leader",
+        "either the swarm has no leader and accepts no changes, or this manager is cut off from the others: more than half of the managers must reach each other",
+        format!("{remedy}. {RECONNECT_REMEDY}"),
+    )
 }
 
 /// Builds the response for `skep doctor`.

@@ -318,6 +318,10 @@ impl ManagerApi for SwarmStub {
         None
     }
 
+    fn peer_with_leader(&self) -> Option<String> {
+        None
+    }
+
     async fn find_peer_with_leader(&self) -> Option<String> {
         None
     }

@@ -85,7 +85,7 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
         let late = statuses.iter().filter(|(node, _, silence)| {
             node.state() != NodeState::Down && *silence > period * LATE_AFTER_HEARTBEATS
         });
-        late_nodes.update(&late.map(|(node, ..)| &node.id).collect::<Vec<_>>());
+        late_nodes.update(&state, &late.map(|(node, ..)| &node.id).collect::<Vec<_>>());
         let mut reports = Vec::new();
         for (node, reported, silence) in statuses {
             let is_overdue = silence > period * MAX_MISSED_HEARTBEATS + late_nodes.grace(&node.id);

@@ -12,6 +12,8 @@ pub trait Log {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
     /// The swarm's time: the median of the managers' clocks.
     fn now(&self) -> Timestamp;
+    /// How many commands this manager has applied since it started. A log entry may hold several.
+    fn applied_commands(&self) -> u64;
     /// Proposes a change, and waits until this manager has applied it. Fails once another manager leads.
     fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send;
 }
@@ -23,6 +25,10 @@ impl Log for Proposer {
 
     fn now(&self) -> Timestamp {
         self.group().clock().now()
+    }
+
+    fn applied_commands(&self) -> u64 {
+        self.group().applied_commands()
     }
 
     fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send {

@@ -19,10 +19,10 @@ use crate::raft::propose::ControlError;
 /// machine probably keeps skipping the changes that they propose. The delay stops these useless proposals
 /// from filling the log.
 const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
-/// Each log entry that the planners did not propose allows this many planning rounds beyond
+/// Each command that the planners did not propose allows this many planning rounds beyond
 /// [`MAX_UNTHROTTLED_ROUNDS`]. In a busy swarm, the planners always have new work, and must not be slowed
 /// down.
-const ROUNDS_PER_ENTRY: u64 = 4;
+const ROUNDS_PER_COMMAND: u64 = 4;
 /// The delay after a failed proposal, and between rounds beyond [`MAX_UNTHROTTLED_ROUNDS`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -35,6 +35,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
     let mut rounds: u64 = 0;
     let mut throttle = Throttle::default();
     loop {
+        let before = log.applied_commands();
         let current = state.borrow_and_update().clone();
         let period = write_throttle::period(&current);
         if time.advance(log.now()) {
@@ -57,7 +58,6 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                 tracing::warn!(rounds, "the planners do not converge");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            let before = current.index;
             let proposed = changes.len() as u64;
             match commit(&*log, changes).await {
                 Ok(()) => skip_cache.record(current, &plan),
@@ -70,8 +70,8 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
             if period > write_throttle::MIN_PERIOD {
                 throttle.wait(period).await;
             }
-            let other_entries = state.borrow().index.saturating_sub(before + proposed);
-            rounds = rounds.saturating_sub(other_entries * ROUNDS_PER_ENTRY);
+            let others = log.applied_commands().saturating_sub(before + proposed);
+            rounds = rounds.saturating_sub(others * ROUNDS_PER_COMMAND);
             continue;
         }
         rounds = 0;

@@ -43,6 +43,8 @@ struct Script {
     state: watch::Sender<Arc<ClusterState>>,
     responses: Mutex<VecDeque<ScriptedResponse>>,
     proposed: Mutex<Vec<Change>>,
+    /// How many commands have shared a log entry with another one.
+    batched: Mutex<u64>,
     began: Instant,
     /// How far the clock is ahead.
     ahead: Mutex<Nanos>,
@@ -55,6 +57,10 @@ impl Log for Script {
 
     fn now(&self) -> Timestamp {
         EPOCH + *self.ahead.lock() + self.began.elapsed().as_nanos() as Timestamp
+    }
+
+    fn applied_commands(&self) -> u64 {
+        self.current().index + *self.batched.lock()
     }
 
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
@@ -175,6 +181,7 @@ impl Leader {
             state: watch::Sender::new(Arc::new(state)),
             responses: Mutex::default(),
             proposed: Mutex::default(),
+            batched: Mutex::default(),
             began: Instant::now(),
             ahead: Mutex::default(),
         };

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_model::Timestamp;
+use tokio::time::Instant;
 
 use super::group::Group;
+use super::timing::QUERY_TIMEOUT;
+use super::types::Member;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between attempts while no other manager responds.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps [`Group::clock`] in sync with the other managers. Never returns.
 pub async fn run_clock_sync(group: Arc<Group>) {
@@ -24,9 +26,12 @@ pub async fn run_clock_sync(group: Arc<Group>) {
         // A manager that is about to join has an empty membership. Do not mistake that for a swarm with a
         // single manager.
         let is_alone = others.is_empty() && !local.is_empty();
-        let query = |member| group.peers().health(member, None, RESPONSE_TIMEOUT);
-        let replies = join_all(others.iter().map(|(_, member)| query(member))).await;
-        let clocks: Vec<Timestamp> = replies.iter().flatten().map(|reply| reply.now).collect();
+        let queries = others.iter().map(|(_, member)| read_clock(&group, member));
+        let readings = join_all(queries).await.into_iter().flatten();
+        // A reading ages while this manager waits for the other responses.
+        let clocks: Vec<Timestamp> = readings
+            .map(|(time, at)| time.saturating_add(at.elapsed().as_nanos() as Timestamp))
+            .collect();
         if clocks.is_empty() && !is_alone {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
@@ -34,4 +39,10 @@ pub async fn run_clock_sync(group: Arc<Group>) {
         group.clock().update(clocks);
         tokio::time::sleep(SYNC_INTERVAL).await;
     }
+}
+
+/// Returns a member's time, and when its response arrived.
+async fn read_clock(group: &Group, member: &Member) -> Option<(Timestamp, Instant)> {
+    let reply = group.peers().health(member, None, QUERY_TIMEOUT).await?;
+    Some((reply.now, Instant::now()))
 }

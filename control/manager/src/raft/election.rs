@@ -20,7 +20,9 @@ use super::types::*;
 /// The election timeout of the only voter, which has no leader to wait for.
 const SOLE_VOTER_TIMEOUT: Duration = Duration::from_millis(50);
 /// The max number of times that the election timeout doubles.
-const MAX_DOUBLINGS: u32 = 3;
+const MAX_DOUBLINGS: u32 = 2;
+/// For this long after it has stepped down, a manager lets the others campaign first.
+const DEFERRAL_PERIOD: Duration = Duration::from_secs(120);
 
 /// Returns a random election timeout. `votes` is the number of votes that this member has cast since it last
 /// had a leader. The timeout doubles with each vote after the first.
@@ -41,6 +43,8 @@ pub async fn run_elections(group: Arc<Group>) {
     while last.state != ServerState::Shutdown {
         let delay = if last.membership_config.voter_ids().eq([last.id]) && !last.state.is_leader() {
             SOLE_VOTER_TIMEOUT
+        } else if group.peers().was_muted_within(DEFERRAL_PERIOD) {
+            random_timeout(votes) + MAX_ELECTION_TIMEOUT
         } else if is_retry {
             // The old leader's lease expires at a different time on each member, so a member that has just
             // refused the pre-vote may soon agree.
@@ -108,7 +112,7 @@ mod tests {
 
     #[test]
     fn timeout_grows_after_failed_elections() {
-        for (votes, growth) in [(0, 1), (1, 1), (2, 2), (3, 4), (4, 8), (40, 8)] {
+        for (votes, growth) in [(0, 1), (1, 1), (2, 2), (3, 4), (40, 4)] {
             let range = MIN_ELECTION_TIMEOUT * growth..MAX_ELECTION_TIMEOUT * growth;
             assert!(range.contains(&random_timeout(votes)), "{votes}");
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
@@ -28,8 +29,8 @@ use super::types::*;
 use crate::clock::{Clock, SwarmClock};
 use crate::rpc::wire::StateHash;
 
-/// A member that has not responded to the leader for this long is unreachable.
-pub(super) const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A member that has not responded to the leader for this long is unreachable. Lossy links need seconds.
+const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The leader, as this manager sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,8 +70,12 @@ pub struct Group {
     history: History,
     /// The vote of the leader, if its last request said that it has no quorum.
     leader_without_quorum: Mutex<Option<Vote>>,
+    /// The Raft id of the leader, if this member's probes of it fail (`step_down.rs`).
+    pub(super) unreachable_leader: Mutex<Option<u64>>,
+    pub(super) peer_with_leader: Mutex<Option<String>>,
     halt: Halt,
     state: watch::Receiver<Arc<ClusterState>>,
+    applied_commands: Arc<AtomicU64>,
     leader: watch::Sender<Option<Leader>>,
     /// When this member last knew of a leader. Initially, the time at which the member started.
     leader_seen_at: Mutex<Instant>,
@@ -90,6 +95,7 @@ impl Group {
     ) -> Result<Arc<Group>, GroupError> {
         let (log, machine, high_water_mark) = store.open(directory, cluster_id, node_id, raft_id).await?;
         let state = machine.subscribe();
+        let applied_commands = machine.applied_commands();
         let halt = log.halt();
         let history = History::new(high_water_mark, &machine, log.weak_reader());
         let config = Arc::new(config().map_err(GroupError::Config)?);
@@ -107,8 +113,11 @@ impl Group {
             peers,
             history,
             leader_without_quorum: Mutex::new(None),
+            unreachable_leader: Mutex::new(None),
+            peer_with_leader: Mutex::new(None),
             halt,
             state,
+            applied_commands,
             leader: watch::channel(None).0,
             leader_seen_at: Mutex::new(Instant::now()),
         }))
@@ -217,6 +226,22 @@ impl Group {
 
     pub fn leader(&self) -> watch::Receiver<Option<Leader>> {
         self.leader.subscribe()
+    }
+
+    /// The leader, unless that is this member.
+    pub fn other_leader(&self) -> Option<Leader> {
+        let leader = self.leader.borrow().clone();
+        leader.filter(|leader| leader.raft_id != self.raft_id)
+    }
+
+    /// While this member has no leader, the address of another manager that has one.
+    pub fn peer_with_leader(&self) -> Option<String> {
+        self.peer_with_leader.lock().clone()
+    }
+
+    /// How many commands this member has applied since it started.
+    pub fn applied_commands(&self) -> u64 {
+        self.applied_commands.load(Ordering::Relaxed)
     }
 
     /// Whether this member is the leader, and a quorum has acknowledged it within the last `LEASE`.

@@ -49,17 +49,22 @@ pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendRespo
     };
     Ok(AppendResponse {
         outcome: Some(outcome),
+        cannot_call_leader: false,
     })
 }
 
 /// Like [`append`], but also responds while the Raft core is busy. The leader then knows that this member is
 /// alive, and does not cancel the request that the core is working on.
 pub async fn heartbeat(group: &Group, request: AppendRequest) -> Result<AppendResponse, Status> {
-    let busy = AppendResponse {
-        outcome: Some(AppendOutcome::Busy(())),
+    let sender = request.vote.unwrap_or_default().leader;
+    let outcome = match timeout(BUSY_TIMEOUT, append(group, request)).await {
+        Ok(response) => response?.outcome,
+        Err(_) => Some(AppendOutcome::Busy(())),
     };
-    let response = timeout(BUSY_TIMEOUT, append(group, request)).await;
-    response.unwrap_or(Ok(busy))
+    Ok(AppendResponse {
+        outcome,
+        cannot_call_leader: *group.unreachable_leader.lock() == Some(sender),
+    })
 }
 
 /// Handles a vote or a pre-vote. Refuses a candidate that lacks an entry that is known to be committed.

@@ -85,7 +85,8 @@ async fn find_successor(group: &Group) -> Option<u64> {
         let followers = metrics.replication.iter().flatten();
         let up_to_date = followers
             .filter(|(id, matching)| **matching >= last && reachable.contains(id) && is_voter(**id))
-            .min_by_key(|(_, matching)| std::cmp::Reverse(**matching));
+            // A member that has just failed still counts as reachable, but its last response is older.
+            .min_by_key(|(id, _)| std::cmp::Reverse(group.peers().last_activity(**id)));
         if let Some((id, _)) = up_to_date {
             return Some(*id);
         }

@@ -4,7 +4,7 @@
 mod connection;
 mod failure_log;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -29,6 +29,11 @@ pub use connection::rpc_timeout;
 /// A call in flight is considered lost if the member responds to nothing for this long, not even to
 /// heartbeats.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a leader that steps down sends no appends or heartbeats. The time suffices for an election over
+/// slow links.
+const MUTE_DURATION: Duration = Duration::from_secs(10);
+/// The size of a probe in bytes. It needs packets of the full size on an Ethernet link.
+const PROBE_BYTES: usize = 4 << 10;
 
 /// Holds the gRPC channels to the other members, and tracks when each member last responded.
 pub struct Peers {
@@ -43,6 +48,10 @@ pub struct Peers {
     snapshot_progress: Mutex<BTreeMap<u64, (u64, Instant)>>,
     /// Whether this member is a leader that no quorum has acknowledged for a while.
     lacks_quorum: AtomicBool,
+    /// The members whose last response said that they cannot call this leader.
+    cannot_call: Mutex<BTreeSet<u64>>,
+    /// The term in which this member last stepped down, and the time.
+    muted: Mutex<Option<(u64, Instant)>>,
     confirmed: ConfirmedEntries,
     failures: FailureLog,
     /// Total size of all entries sent, in bytes.
@@ -92,6 +101,8 @@ impl Peers {
             last_response: Mutex::new(BTreeMap::new()),
             snapshot_progress: Mutex::default(),
             lacks_quorum: AtomicBool::default(),
+            cannot_call: Mutex::default(),
+            muted: Mutex::default(),
             confirmed: ConfirmedEntries::default(),
             failures: FailureLog::default(),
             #[cfg(test)]
@@ -164,6 +175,36 @@ impl Peers {
         let request = wire::HealthRequest { leaving };
         let reply = call_with_timeout(deadline, request, |request| client.health(request));
         reply.await.ok()
+    }
+
+    /// Exchanges [`PROBE_BYTES`] with a member over a new connection. Like a node's session, the probe fails
+    /// soon if the member's host does not respond, but waits for a member that is short of CPU time.
+    pub(super) async fn probe(&self, member: &Member) -> Result<(), Status> {
+        let channel = Channels::new(self.dialer().with_kind(Kind::Session)).get_or_connect(member)?;
+        let padding = vec![0; PROBE_BYTES];
+        RaftClient::new(channel)
+            .probe(wire::Padding { padding })
+            .await
+            .map(drop)
+    }
+
+    /// Whether the member has reported that it cannot call this leader.
+    pub(super) fn cannot_call_leader(&self, raft_id: u64) -> bool {
+        self.cannot_call.lock().contains(&raft_id)
+    }
+
+    /// Drops the appends, heartbeats and snapshots of `term` for [`MUTE_DURATION`].
+    pub(super) fn mute(&self, term: u64) {
+        *self.muted.lock() = Some((term, Instant::now()));
+    }
+
+    pub(super) fn was_muted_within(&self, period: Duration) -> bool {
+        self.muted.lock().is_some_and(|(_, at)| at.elapsed() < period)
+    }
+
+    fn is_muted(&self, term: u64) -> bool {
+        let muted = *self.muted.lock();
+        muted.is_some_and(|(muted, at)| muted == term && at.elapsed() < MUTE_DURATION)
     }
 
     /// Returns the members that responded to one of our Raft RPCs within the given time.

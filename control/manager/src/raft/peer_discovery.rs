@@ -15,6 +15,7 @@ use skep_model::{NodeId, Subject};
 use tokio::time::{sleep, timeout};
 
 use super::group::Group;
+use super::timing::QUERY_TIMEOUT;
 use super::types::Member;
 use crate::rpc::wire::PeerAddresses;
 use crate::rpc::wire::raft_client::RaftClient;
@@ -22,7 +23,6 @@ use crate::rpc::wire::raft_client::RaftClient;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Discovery starts after this long without a leader. A normal election takes less.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks for the other managers whenever there has been no leader for a while. Never returns.
 pub async fn run(group: Arc<Group>) {
@@ -71,7 +71,7 @@ async fn discover(group: &Group, members: &[Member]) {
 async fn exchange_addresses(group: &Group, member: &Member, address: &str) -> Option<String> {
     let dialer = group.peers().dialer();
     let mut client = RaftClient::new(dialer.channel(address, &member.node_id).ok()?);
-    let reply = timeout(REQUEST_TIMEOUT, client.discover(local_announcement(group))).await;
+    let reply = timeout(QUERY_TIMEOUT, client.discover(local_announcement(group))).await;
     let reply = reply.ok()?.ok()?.into_inner();
     record_addresses(group, member, &reply);
     Some(reply.address)

@@ -2,12 +2,19 @@
 //! shows both, so followers regularly fetch them from the leader.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
 
 use super::catch_up::learner_progress;
-use super::group::{Group, REACHABILITY_TIMEOUT};
+use super::group::Group;
+use super::timing::QUERY_TIMEOUT;
 use crate::rpc::wire::HealthResponse;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1500);
+/// How long a follower keeps the last report while its leader is too slow to send a new one.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(20);
 
 pub struct Health {
     group: Arc<Group>,
@@ -25,24 +32,21 @@ impl Health {
 
     /// While this member is a follower, periodically asks the leader which members are reachable.
     pub async fn watch(self: Arc<Self>) {
-        let mut ticker = tokio::time::interval(REACHABILITY_TIMEOUT / 2);
+        let mut fetched_at = Instant::now();
         loop {
-            ticker.tick().await;
-            if self.group.is_leader() {
-                continue;
+            if let Some(report) = self.fetch_report().await {
+                *self.last_report.lock() = report;
+                fetched_at = Instant::now();
+            } else if self.group.leader().borrow().is_none() || fetched_at.elapsed() > MAX_REPORT_AGE {
+                *self.last_report.lock() = HealthResponse::default();
             }
-            let report = self.fetch_report().await.unwrap_or_default();
-            *self.last_report.lock() = report;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn fetch_report(&self) -> Option<HealthResponse> {
-        let leader = self.group.leader().borrow().as_ref()?.member();
-        let reply = self
-            .group
-            .peers()
-            .health(&leader, None, REACHABILITY_TIMEOUT)
-            .await?;
+        let leader = self.group.other_leader()?.member();
+        let reply = self.group.peers().health(&leader, None, QUERY_TIMEOUT).await?;
         reply.is_leader.then_some(reply)
     }
 

@@ -21,6 +21,7 @@ use super::leader_transfer::transfer_leadership;
 use super::quorum_check::{QUORUM_CHECK_TIMEOUT, reachable_for_removal};
 use super::request_ids::RequestIds;
 use super::state_machine::Raft;
+use super::timing::QUERY_TIMEOUT;
 use crate::rpc::channel::request_with_timeout;
 use crate::rpc::wire::ProposeRequest;
 
@@ -55,6 +56,12 @@ pub enum ControlError {
         "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
     NoLeader,
+    /// The swarm has a leader, but this manager has no contact with it. Holds the address of a manager that
+    /// has.
+    #[error(
+        "This manager has no contact with the swarm's leader, but the manager at {0} has. Run the command there. Make sure that all managers can reach each other on TCP 2377."
+    )]
+    CutOff(String),
     /// The outcome is unknown: the command may still be applied.
     #[error("the leader did not respond (after {0} ms): the change may still take effect")]
     Timeout(u64),
@@ -213,7 +220,7 @@ impl Proposer {
         let peers = self.group.peers();
         let leader = leader.member();
         let reply = peers
-            .health(&leader, Some(leaving), 2 * QUORUM_CHECK_TIMEOUT)
+            .health(&leader, Some(leaving), QUORUM_CHECK_TIMEOUT + QUERY_TIMEOUT)
             .await?;
         reply.is_leader.then(|| reply.reachable.into_iter().collect())
     }
@@ -242,7 +249,9 @@ impl Proposer {
         let committed = high_water_mark.committed();
         let last = self.group.history().last();
         let is_behind = high_water_mark.peers_queried() && !committed.is_covered_by(last);
-        (is_behind && self.group.leaderless_for() > LOST_QUORUM_TIMEOUT).then(|| {
+        let is_leaderless =
+            self.group.leaderless_for() > LOST_QUORUM_TIMEOUT && self.group.peer_with_leader().is_none();
+        (is_behind && is_leaderless).then(|| {
             format!(
                 "This manager has no contact with a leader. The swarm's newest change is number {}, and this manager has changes up to number {}. If the other \
                  managers have no leader either, start the one that has the missing changes. If it will not return, run \
@@ -375,14 +384,18 @@ impl Proposer {
         if let Some(leader) = &*leader.borrow() {
             return Ok(leader.clone());
         }
+        let no_leader = || {
+            let peer = self.group.peer_with_leader();
+            peer.map_or(ControlError::NoLeader, ControlError::CutOff)
+        };
         if self.group.leaderless_for() > LOST_QUORUM_TIMEOUT {
-            return Err(ControlError::NoLeader);
+            return Err(no_leader());
         }
         let found = leader.wait_for(Option::is_some);
         match tokio::time::timeout_at(deadline, found).await {
             Ok(Ok(leader)) => leader.clone().ok_or(ControlError::NoLeader),
             Ok(Err(_)) => Err(ControlError::Stopped),
-            Err(_) => Err(ControlError::NoLeader),
+            Err(_) => Err(no_leader()),
         }
     }
 }

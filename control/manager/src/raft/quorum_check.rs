@@ -9,10 +9,12 @@ use tokio::time::timeout;
 
 use super::group::Group;
 use super::quorum::{acked_members, is_quorum};
+use super::timing::LEASE;
 use super::types::*;
 
 /// How long the leader waits for the responses to its heartbeats, before a read or a membership change.
-pub(super) const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The heartbeat in flight must end first, so the responses can take two round trips.
+pub(super) const QUORUM_CHECK_TIMEOUT: Duration = LEASE;
 
 /// Whether the learner and a quorum of the voters respond now. If so, the group still has a quorum after the
 /// learner becomes a voter.

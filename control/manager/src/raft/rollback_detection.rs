@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::group::Group;
 use super::propose::Proposer;
 use super::state_hash::{hash_states, report_hashes};
+use super::timing::QUERY_TIMEOUT;
 use super::types::*;
 use crate::ca::commit_proof;
 
@@ -20,7 +21,6 @@ use crate::ca::commit_proof;
 /// nodes time to report the latest log index that they have seen, because a node without a session reconnects
 /// at least every two seconds.
 const PEER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
-const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often the newest committed entry is persisted.
 const PERSIST_INTERVAL: Duration = Duration::from_secs(5);
@@ -69,19 +69,6 @@ async fn query_peer(group: &Group, raft_id: u64, member: &Member) -> Option<u64>
         .high_water_mark
         .observe(reply.committed.map(Into::into));
     Some(raft_id)
-}
-
-/// Returns the address of another reachable member that has a leader with a quorum, or is that leader. Also
-/// works after this manager has stopped.
-pub async fn find_peer_with_leader(group: &Group) -> Option<String> {
-    let members: Vec<Member> = other_voters(&group.membership(), group.raft_id())
-        .into_values()
-        .collect();
-    let queries = members.iter().map(async |member| {
-        let reply = group.peers().query_status(member, QUERY_TIMEOUT).await?;
-        reply.has_leader.then(|| member.address.clone())
-    });
-    join_all(queries).await.into_iter().flatten().next()
 }
 
 /// Periodically persists this member's commit high-water mark.

@@ -93,6 +93,8 @@ pub struct StateMachine {
     due: watch::Sender<Arc<ClusterState>>,
     /// The timestamp of the last command.
     time: Timestamp,
+    /// How many commands were applied since the start.
+    applied_commands: Arc<AtomicU64>,
     file: SnapshotFile,
     /// The newest feature level that this manager supports.
     newest_level: u32,
@@ -122,6 +124,7 @@ impl StateMachine {
             membership: StoredMembership::default(),
             published: watch::Sender::default(),
             lineage: watch::Sender::default(),
+            applied_commands: Arc::default(),
             due: watch::Sender::default(),
             time: 0,
             file,
@@ -161,6 +164,10 @@ impl StateMachine {
     /// Which leader wrote each applied entry. Updated before the state is published.
     pub fn lineage(&self) -> watch::Receiver<Lineage> {
         self.lineage.subscribe()
+    }
+
+    pub fn applied_commands(&self) -> Arc<AtomicU64> {
+        self.applied_commands.clone()
     }
 
     /// Watches the states for which a hash is due (`state_hash.rs`).
@@ -237,6 +244,8 @@ impl StateMachine {
             self.check_level(&self.state)?;
             is_hashed |= is_hash_due(std::mem::replace(&mut self.time, command.now), command.now);
         }
+        self.applied_commands
+            .fetch_add(commands.len() as u64, Ordering::Relaxed);
         // Hash only after the entry's last command. All commands of an entry share one index, and managers
         // compare their hashes by index.
         if is_hashed {

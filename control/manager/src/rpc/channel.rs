@@ -17,11 +17,11 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::address_overrides::AddressOverrides;
+use super::byte_stream::{ByteStream, Duplex};
 use super::connection_gate::{Closable, Gate, LastRead, Peer};
 use super::tls::{self, TlsError};
 use crate::ca::Identity;
@@ -49,7 +49,7 @@ pub struct ChannelError {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum DialError {
+pub enum DialError {
     #[error("connect to {address}")]
     Connect { address: String, source: std::io::Error },
     #[error("TLS handshake with {address}")]
@@ -152,6 +152,8 @@ pub struct Dialer {
     kind: Kind,
     overrides: Arc<AddressOverrides>,
     last_read: Option<LastRead>,
+    /// The address of the manager that relays the connections to the leader.
+    relay: Option<String>,
 }
 
 impl Dialer {
@@ -162,6 +164,7 @@ impl Dialer {
             kind: Kind::Calls,
             overrides: Arc::default(),
             last_read: None,
+            relay: None,
         }
     }
 
@@ -183,8 +186,10 @@ impl Dialer {
     }
 
     /// Returns a dialer for a node's session. Its connections record the time of each read in `last_read`.
-    pub fn for_session(&self, last_read: &LastRead) -> Dialer {
+    /// With `relay`, they pass through the manager at that address, and end at its leader.
+    pub fn for_session(&self, last_read: &LastRead, relay: Option<&str>) -> Dialer {
         Dialer {
+            relay: relay.map(str::to_string),
             last_read: Some(last_read.clone()),
             ..self.with_kind(Kind::Session)
         }
@@ -208,11 +213,12 @@ impl Dialer {
         let dialer = self.clone();
         let address = address.to_string();
         let name = name.to_string();
+        let alpn = (self.kind == Kind::Heartbeats).then_some(tls::HEARTBEAT_ALPN);
         let connector = tower::service_fn(move |_: Uri| {
             let dialer = dialer.clone();
             let address = address.clone();
             let name = name.clone();
-            async move { dialer.dial(&address, &name).await.map(TokioIo::new) }
+            async move { dialer.dial(&address, &name, alpn).await.map(TokioIo::new) }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
@@ -227,46 +233,75 @@ impl Dialer {
         }
     }
 
-    async fn dial(&self, address: &str, name: &str) -> Result<Closable<TlsStream<TcpStream>>, DialError> {
+    /// Opens a connection to the leader, on which this manager relays a node's connection.
+    pub async fn dial_relayed(&self, address: &str, name: &str) -> Result<impl Duplex + use<>, DialError> {
+        let dialer = self.with_kind(Kind::Session);
+        dialer.dial(address, name, Some(tls::RELAYED_ALPN)).await
+    }
+
+    async fn dial(
+        &self,
+        address: &str,
+        name: &str,
+        alpn: Option<&[u8]>,
+    ) -> Result<Closable<ByteStream>, DialError> {
         let token = self.gate.token();
         let address = self.overrides.resolve(name, address);
         let address = self.trust.dial_address(&address);
-        let is_any = name == ANY_MANAGER;
-        let name = ServerName::try_from(name.to_string()).map_err(|source| DialError::Name {
-            name: name.to_string(),
-            source,
-        })?;
-        let timed_out = |_| DialError::Timeout {
-            address: address.to_string(),
-        };
         let connecting = async {
-            let failed = |source| DialError::Connect {
-                address: address.to_string(),
-                source,
+            let stream: ByteStream = match &self.relay {
+                None => Box::new(self.connect(address).await?),
+                Some(relay) => {
+                    let relay = self.trust.dial_address(relay);
+                    let stream = Box::new(self.connect(relay).await?);
+                    self.handshake(stream, relay, ANY_MANAGER, Some(tls::RELAY_ALPN))
+                        .await?
+                }
             };
-            let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-            let stream = stream.map_err(timed_out)?.map_err(failed)?;
-            stream.set_nodelay(true).map_err(failed)?;
-            if self.kind == Kind::Session {
-                set_user_timeout(&stream, KEEPALIVE_TIMEOUT).map_err(failed)?;
-            }
-            let mut config = self.trust.config()?;
-            if self.kind == Kind::Heartbeats {
-                Arc::make_mut(&mut config).alpn_protocols = vec![tls::HEARTBEAT_ALPN.to_vec()];
-            }
-            let connector = TlsConnector::from(config);
-            connector
-                .connect(name, stream)
-                .await
-                .map_err(|source| DialError::Handshake {
-                    address: address.to_string(),
-                    source,
-                })
+            self.handshake(stream, address, name, alpn).await
         };
         let connecting = run_until_cancelled(token.clone(), address, connecting);
         let stream = tokio::time::timeout(self.peer_timeout(CONNECT_TIMEOUT), connecting).await;
-        let stream = stream.map_err(timed_out)??;
-        if is_any {
+        let stream = stream.map_err(|_| timed_out(address))??;
+        Ok(Closable::new(stream, token, Peer::default()).with_last_read(self.last_read.clone()))
+    }
+
+    async fn connect(&self, address: &str) -> Result<TcpStream, DialError> {
+        let failed = |source| DialError::Connect {
+            address: address.to_string(),
+            source,
+        };
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let stream = stream.map_err(|_| timed_out(address))?.map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        if self.kind == Kind::Session {
+            set_user_timeout(&stream, KEEPALIVE_TIMEOUT).map_err(failed)?;
+        }
+        Ok(stream)
+    }
+
+    /// Starts TLS with the manager `name`. Without `alpn`, the protocol is HTTP/2.
+    async fn handshake(
+        &self,
+        stream: ByteStream,
+        address: &str,
+        name: &str,
+        alpn: Option<&[u8]>,
+    ) -> Result<ByteStream, DialError> {
+        let server_name = ServerName::try_from(name.to_string()).map_err(|source| DialError::Name {
+            name: name.to_string(),
+            source,
+        })?;
+        let mut config = self.trust.config()?;
+        if let Some(alpn) = alpn {
+            Arc::make_mut(&mut config).alpn_protocols = vec![alpn.to_vec()];
+        }
+        let stream = TlsConnector::from(config).connect(server_name, stream).await;
+        let stream = stream.map_err(|source| DialError::Handshake {
+            address: address.to_string(),
+            source,
+        })?;
+        if name == ANY_MANAGER {
             let claims = tls::peer_claims(stream.get_ref().1.peer_certificates());
             self.trust
                 .verify_manager(claims.as_ref())
@@ -275,7 +310,13 @@ impl Dialer {
                     source,
                 })?;
         }
-        Ok(Closable::new(stream, token, Peer::default()).with_last_read(self.last_read.clone()))
+        Ok(Box::new(stream))
+    }
+}
+
+fn timed_out(address: &str) -> DialError {
+    DialError::Timeout {
+        address: address.to_string(),
     }
 }
 

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use skep_model::*;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::channel::{ANY_MANAGER, Credentials, Dialer, SESSION_TIMEOUT, Trust, describe_status};
 use super::connection_gate::LastRead;
@@ -38,6 +39,9 @@ const SEND_QUEUE_SIZE: usize = 64;
 /// Max redirects to follow in one pass over the managers. After that, the client continues with the next
 /// manager in its list.
 const MAX_REDIRECTS: usize = 3;
+/// A node tries a relay only after this long without a session. The other managers still name a dead leader
+/// until its lease has expired, and all nodes would ask them for a relay in vain.
+const RELAY_DELAY: Duration = Duration::from_secs(3);
 
 pub struct SessionConfig {
     pub credentials: Credentials,
@@ -108,6 +112,7 @@ pub fn start_session(config: SessionConfig) -> SessionHandle {
         messages,
         failed: BTreeSet::new(),
         links: BTreeMap::new(),
+        disconnected_at: Instant::now(),
     };
     tokio::spawn(client.run());
     SessionHandle { events, sender }
@@ -130,6 +135,8 @@ struct SessionClient {
     /// During an election, all nodes query these managers repeatedly, and each new connection would cost a
     /// TLS handshake.
     links: BTreeMap<String, Link>,
+    /// When the last session ended, or when this client started.
+    disconnected_at: Instant,
 }
 
 /// A connection to one manager.
@@ -209,8 +216,16 @@ impl SessionClient {
         // produce the same message.
         let mut reasons = BTreeMap::new();
         let mut is_removed = false;
+        // For each leader, the manager that has redirected this node to it.
+        let mut named_by = BTreeMap::new();
         while let Some(address) = candidates.pop_front() {
-            let opened = self.open(&address).await;
+            let opened = match named_by.remove(&address) {
+                Some(relay) => {
+                    self.open_leader(&address, relay, reasons.contains_key(&address))
+                        .await
+                }
+                None => self.open(&address, None).await,
+            };
             match opened {
                 Ok(_) => self.failed.remove(&address),
                 Err(_) => self.failed.insert(address.clone()),
@@ -227,6 +242,7 @@ impl SessionClient {
                     let manager = address.clone();
                     self.emit(SessionEvent::Connected { manager }).await?;
                     let reason = self.serve_until_replaced(&address, *session).await?;
+                    self.disconnected_at = Instant::now();
                     let is_removed = false;
                     self.emit(SessionEvent::Disconnected { reason, is_removed })
                         .await?;
@@ -234,6 +250,7 @@ impl SessionClient {
                 }
                 Ok(OpenOutcome::Redirect(leader)) if !leader.is_empty() && redirects < MAX_REDIRECTS => {
                     redirects += 1;
+                    named_by.insert(leader.clone(), address);
                     candidates.push_front(leader);
                 }
                 Ok(OpenOutcome::Redirect(_)) => {
@@ -276,20 +293,55 @@ impl SessionClient {
         }
     }
 
-    fn link(&mut self, address: &str) -> Result<Link, Status> {
-        if let Some(link) = self.links.remove(address) {
+    /// Opens a session with the leader that the manager at `relay` has named. If the leader is unreachable,
+    /// connects through that manager. `has_failed` says that the leader was already tried in this round.
+    async fn open_leader(
+        &mut self,
+        leader: &str,
+        relay: String,
+        has_failed: bool,
+    ) -> Result<OpenOutcome, Status> {
+        if has_failed && let Some(session) = self.open_relayed(leader, &relay).await {
+            return Ok(session);
+        }
+        match self.open(leader, None).await {
+            Err(status) if !has_failed && status.code() == Code::Unavailable => {
+                self.open_relayed(leader, &relay).await.ok_or(status)
+            }
+            opened => opened,
+        }
+    }
+
+    async fn open_relayed(&mut self, leader: &str, relay: &str) -> Option<OpenOutcome> {
+        if self.disconnected_at.elapsed() < RELAY_DELAY {
+            return None;
+        }
+        let opened = self.open(leader, Some(relay)).await;
+        match &opened {
+            Ok(_) => tracing::warn!(
+                leader,
+                relay,
+                "this node reaches the leader only through another manager"
+            ),
+            Err(status) => tracing::debug!(leader, relay, %status, "a relayed session did not open"),
+        }
+        opened.ok()
+    }
+
+    fn link(&mut self, address: &str, relay: Option<&str>) -> Result<Link, Status> {
+        if let Some(link) = self.links.remove(address).filter(|_| relay.is_none()) {
             link.last_read.touch();
             return Ok(link);
         }
         let last_read = LastRead::now();
-        let dialer = self.managers.dialer.for_session(&last_read);
+        let dialer = self.managers.dialer.for_session(&last_read, relay);
         let channel = dialer.channel(address, ANY_MANAGER);
         let channel = channel.map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Link { channel, last_read })
     }
 
-    async fn open(&mut self, address: &str) -> Result<OpenOutcome, Status> {
-        let link = self.link(address)?;
+    async fn open(&mut self, address: &str, relay: Option<&str>) -> Result<OpenOutcome, Status> {
+        let link = self.link(address, relay)?;
         let mut client = DispatcherClient::new(link.channel.clone())
             .max_decoding_message_size(MAX_MESSAGE_SIZE)
             .max_encoding_message_size(MAX_MESSAGE_SIZE);
@@ -323,7 +375,7 @@ impl SessionClient {
             reason = until_replaced(&self.managers, address, &link.last_read) => return Err(Status::unavailable(reason)),
             () = tokio::time::sleep(SESSION_TIMEOUT) => return Err(Status::deadline_exceeded("the manager did not open the session in time")),
         };
-        if matches!(opened, OpenOutcome::Redirect(_)) {
+        if matches!(opened, OpenOutcome::Redirect(_)) && relay.is_none() {
             self.links.insert(address.to_string(), link);
         }
         Ok(opened)

@@ -90,10 +90,6 @@ impl<S> Closable<S> {
         Closable { last_read, ..self }
     }
 
-    pub fn get_ref(&self) -> &S {
-        &self.stream
-    }
-
     pub fn get_mut(&mut self) -> &mut S {
         &mut self.stream
     }

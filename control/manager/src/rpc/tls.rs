@@ -25,6 +25,10 @@ use crate::ca::subject::parse_claims;
 /// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated
 /// thread.
 pub const HEARTBEAT_ALPN: &[u8] = b"skep-heartbeats";
+/// The ALPN protocol with which a node asks a manager to relay a connection to the leader.
+pub const RELAY_ALPN: &[u8] = b"skep-relay";
+/// The ALPN protocol with which that manager connects to the leader (`server/relay.rs`).
+pub const RELAYED_ALPN: &[u8] = b"skep-relayed";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -100,7 +104,9 @@ pub fn server_config(identity: &Identity) -> Result<ServerConfig, TlsError> {
             key(identity)?,
         )
         .map_err(TlsError::Configure)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), HEARTBEAT_ALPN.to_vec()];
+    config.alpn_protocols = [b"h2", HEARTBEAT_ALPN, RELAY_ALPN, RELAYED_ALPN]
+        .map(<[u8]>::to_vec)
+        .to_vec();
     Ok(config)
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use skep_model::{Managers, Roster, feature_level};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -25,6 +25,7 @@ use crate::node_requests::NodeRequests;
 use crate::raft::clock_sync::run_clock_sync;
 use crate::raft::election::run_elections;
 use crate::raft::group::Group;
+use crate::raft::leader_search;
 use crate::raft::leader_transfer::watch_disk;
 use crate::raft::network::Peers;
 use crate::raft::peer_discovery;
@@ -33,10 +34,11 @@ use crate::raft::propose::{ControlError, Proposer};
 use crate::raft::rollback_detection::{persist_high_water_mark, run_rollback_detection};
 use crate::raft::simulation_hooks;
 use crate::raft::snapshot_trigger::run_snapshot_trigger;
+use crate::raft::step_down;
 use crate::raft::store::StoreOptions;
 use crate::rpc::channel::{Credentials, Dialer, Trust};
 use crate::rpc::connection_gate::Gate;
-use crate::server::{Authorizer, ServerState, bind, serve, serve_heartbeats};
+use crate::server::{Authorizer, MAX_RELAY_DIALS, ServerState, bind, serve, serve_heartbeats};
 
 /// How long the manager's background loops may take to end at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -228,6 +230,7 @@ pub(super) async fn assemble_on(
         )),
         gate: gate.clone(),
         admission: Arc::default(),
+        relay_dials: Semaphore::new(MAX_RELAY_DIALS),
     });
     let manager = Arc::new(LocalManager {
         group: group.clone(),
@@ -266,7 +269,9 @@ pub(super) async fn assemble_on(
     spawn(Box::pin(group.clone().watch_leader()));
     spawn(Box::pin(health.watch()));
     spawn(Box::pin(peer_discovery::run(group.clone())));
+    spawn(Box::pin(leader_search::run(group.clone())));
     spawn(Box::pin(watch_disk(group.clone())));
+    spawn(Box::pin(step_down::run(group.clone())));
     spawn(Box::pin(group.clone().watch_store()));
     spawn(Box::pin(run_clock_sync(group.clone())));
     spawn(Box::pin(run_snapshot_trigger(group.clone())));

@@ -561,6 +561,7 @@ mod limits;
 mod load;
 mod members;
 mod missing_files;
+mod partial_faults;
 mod random_faults;
 mod restore;
 mod roles;

@@ -6,12 +6,12 @@
 //! use only the certificate authority, with size and time limits.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::{chain, next_connection};
-use skep_model::MAX_MESSAGE_SIZE;
+use skep_model::{CertClaims, MAX_MESSAGE_SIZE};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -23,13 +23,14 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::ServerState;
 use super::admission::{ConnectionSlot, LimitedStream, MAX_UNAUTHENTICATED_BYTES};
 use super::authorization::{authorization_layer, unauthenticated};
+use super::{ServerState, relay};
 use crate::ca::Identity;
+use crate::rpc::byte_stream::ByteStream;
 use crate::rpc::channel::{SESSION_TIMEOUT, set_user_timeout};
 use crate::rpc::connection_gate::{Closable, Peer};
-use crate::rpc::tls::{self, HEARTBEAT_ALPN};
+use crate::rpc::tls::{self, HEARTBEAT_ALPN, RELAY_ALPN, RELAYED_ALPN};
 use crate::rpc::wire::ca_server::CaServer;
 use crate::rpc::wire::control_server::ControlServer;
 use crate::rpc::wire::dispatcher_server::DispatcherServer;
@@ -91,23 +92,70 @@ pub type Stream = Closable<TlsStream<TcpStream>>;
 /// unauthenticated callers have separate servers.
 #[derive(Clone)]
 struct Servers {
-    nodes: mpsc::Sender<io::Result<Stream>>,
+    nodes: mpsc::Sender<io::Result<Closable<ByteStream>>>,
     heartbeats: mpsc::Sender<Stream>,
     unauthenticated: mpsc::Sender<io::Result<LimitedStream<Stream>>>,
 }
 
+/// A connection after its TLS handshake, by the protocol that the caller has chosen (ALPN).
+enum Transport {
+    Calls(ByteStream),
+    Heartbeats(Box<TlsStream<TcpStream>>),
+    /// The caller asks for a relay to the leader.
+    Relay(ByteStream),
+}
+
+/// A caller with a node certificate.
+struct Caller {
+    claims: Arc<CertClaims>,
+    source: IpAddr,
+    token: CancellationToken,
+}
+
 impl Servers {
     /// Passes an authenticated connection to the right server. Returns false if that server has stopped.
-    async fn dispatch(&self, stream: Stream, is_manager: bool) -> bool {
-        if !is_heartbeat_connection(&stream) {
-            return self.nodes.send(Ok(stream)).await.is_ok();
+    async fn dispatch(
+        &self,
+        server_state: &Arc<ServerState>,
+        transport: Transport,
+        caller: Caller,
+        is_manager: bool,
+    ) -> bool {
+        let Caller {
+            claims,
+            source,
+            token,
+        } = caller;
+        let peer = Peer {
+            claims: Some(claims.clone()),
+            source: Some(source),
+        };
+        match transport {
+            Transport::Calls(stream) => self
+                .nodes
+                .send(Ok(Closable::new(stream, token, peer)))
+                .await
+                .is_ok(),
+            Transport::Heartbeats(stream) => {
+                let stream = Closable::new(*stream, token, peer);
+                // Only managers may use the Raft thread.
+                if !is_manager {
+                    tracing::debug!("closed a heartbeat connection from a non-manager");
+                    return true;
+                }
+                self.heartbeats.send(stream).await.is_ok()
+            }
+            Transport::Relay(stream) => {
+                let stream = Closable::new(stream, token, peer);
+                let server_state = server_state.clone();
+                tokio::spawn(async move {
+                    if let Err(error) = relay::to_leader(&server_state, stream, &claims, source).await {
+                        tracing::debug!(%source, error = %chain(&error), "a relay to the leader ended");
+                    }
+                });
+                true
+            }
         }
-        // Only managers may use the Raft thread.
-        if !is_manager {
-            tracing::debug!("closed a heartbeat connection from a non-manager");
-            return true;
-        }
-        self.heartbeats.send(stream).await.is_ok()
     }
 }
 
@@ -141,7 +189,7 @@ pub async fn serve(
 
 async fn serve_nodes(
     server_state: Arc<ServerState>,
-    incoming: mpsc::Receiver<io::Result<Stream>>,
+    incoming: mpsc::Receiver<io::Result<Closable<ByteStream>>>,
 ) -> Result<(), tonic::transport::Error> {
     // This is a macro because the generated servers all have these methods, but share no trait.
     macro_rules! service {
@@ -248,68 +296,92 @@ fn acceptor_for(identity: &Identity) -> Option<TlsAcceptor> {
 async fn handshake(
     stream: TcpStream,
     acceptor: TlsAcceptor,
-    server_state: &ServerState,
+    server_state: &Arc<ServerState>,
     slot: ConnectionSlot,
     token: &CancellationToken,
     servers: Servers,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     set_user_timeout(&stream, KEEPALIVE_TIMEOUT)?;
-    let source = stream.peer_addr()?.ip().to_canonical();
-    let stream = acceptor.accept(stream).await?;
-    let claims = tls::peer_claims(stream.get_ref().1.peer_certificates()).map(Arc::new);
-    let peer = Peer {
-        claims: claims.clone(),
-        source: Some(source),
+    let mut source = stream.peer_addr()?.ip().to_canonical();
+    let mut stream = acceptor.accept(stream).await?;
+    let Some(mut claims) = tls::peer_claims(stream.get_ref().1.peer_certificates()) else {
+        let peer = Peer {
+            claims: None,
+            source: Some(source),
+        };
+        let stream = LimitedStream::new(Closable::new(stream, token.clone(), peer), slot);
+        let sent = servers.unauthenticated.send(Ok(stream)).await;
+        return sent.map_err(|_| server_stopped());
     };
-    let stream = Closable::new(stream, token.clone(), peer);
-    let is_dispatched = match claims {
-        None => servers
-            .unauthenticated
-            .send(Ok(LimitedStream::new(stream, slot)))
-            .await
-            .is_ok(),
-        Some(claims) => {
-            let node_id = &claims.subject.node_id;
-            if server_state.authorizer.has_max_connections(node_id) {
-                return Err(io::Error::other(format!(
-                    "node {node_id} has too many connections"
-                )));
-            }
-            if !server_state.authorizer.track_connection(&claims, token) {
-                tracing::info!(
-                    node_id = node_id.as_str(),
-                    "refused a connection of a node that is not in the swarm"
-                );
-                if !server_state.authorizer.belongs_to_swarm(&claims) {
-                    return Ok(());
-                }
-                // Keep the connection open briefly, so that the caller can learn why it is refused.
-                // Meanwhile, the connection counts as an unauthenticated connection.
-                let token = token.clone();
-                tokio::spawn(async move {
-                    tokio::time::sleep(LINGER_TIMEOUT).await;
-                    token.cancel();
-                    drop(slot);
-                });
-                return match servers.dispatch(stream, false).await {
-                    true => Ok(()),
-                    false => Err(io::ErrorKind::ConnectionAborted.into()),
-                };
-            }
-            server_state.admission.mark_authenticated(&slot, node_id);
-            servers.dispatch(stream, claims.subject.raft_id != 0).await
+    let transport = match stream.get_ref().1.alpn_protocol() {
+        Some(HEARTBEAT_ALPN) => Transport::Heartbeats(Box::new(stream)),
+        Some(RELAY_ALPN) => Transport::Relay(Box::new(stream)),
+        // From here on, the node counts as the caller. Its connections must not use up the manager's limits.
+        Some(RELAYED_ALPN) => {
+            source = relay::read_source(server_state, &mut stream, &claims).await?;
+            server_state
+                .admission
+                .mark_authenticated(&slot, &claims.subject.node_id);
+            let stream = acceptor.accept(stream).await?;
+            claims = tls::peer_claims(stream.get_ref().1.peer_certificates())
+                .ok_or_else(|| io::Error::other("a relayed caller has no node certificate"))?;
+            Transport::Calls(Box::new(stream))
         }
+        _ => Transport::Calls(Box::new(stream)),
     };
-    if !is_dispatched {
-        tracing::debug!("a connection came while the server stopped");
-    }
-    Ok(())
+    let caller = Caller {
+        claims: Arc::new(claims),
+        source,
+        token: token.clone(),
+    };
+    admit(server_state, transport, caller, slot, &servers).await
 }
 
-/// Whether the client negotiated the heartbeat protocol (ALPN).
-fn is_heartbeat_connection(stream: &Stream) -> bool {
-    stream.get_ref().get_ref().1.alpn_protocol() == Some(HEARTBEAT_ALPN)
+/// Passes on the connection of a node, unless the node has too many or belongs to another swarm.
+async fn admit(
+    server_state: &Arc<ServerState>,
+    transport: Transport,
+    caller: Caller,
+    slot: ConnectionSlot,
+    servers: &Servers,
+) -> io::Result<()> {
+    let authorizer = &server_state.authorizer;
+    let node_id = &caller.claims.subject.node_id;
+    if authorizer.has_max_connections(node_id) {
+        return Err(io::Error::other(format!(
+            "node {node_id} has too many connections"
+        )));
+    }
+    let has_access = authorizer.track_connection(&caller.claims, &caller.token);
+    if has_access {
+        server_state.admission.mark_authenticated(&slot, node_id);
+    } else {
+        tracing::info!(
+            node_id = node_id.as_str(),
+            "refused a connection of a node that is not in the swarm"
+        );
+        if !authorizer.belongs_to_swarm(&caller.claims) {
+            return Ok(());
+        }
+        // Keep the connection open briefly, so that the caller can learn why it is refused. Meanwhile, the
+        // connection counts as an unauthenticated connection.
+        let token = caller.token.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(LINGER_TIMEOUT).await;
+            token.cancel();
+            drop(slot);
+        });
+    }
+    let is_manager = has_access && caller.claims.subject.raft_id != 0;
+    let is_dispatched = servers
+        .dispatch(server_state, transport, caller, is_manager)
+        .await;
+    is_dispatched.then_some(()).ok_or_else(server_stopped)
+}
+
+fn server_stopped() -> io::Error {
+    io::Error::other("the server has stopped")
 }
 
 #[cfg(test)]

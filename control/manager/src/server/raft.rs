@@ -121,6 +121,10 @@ impl Raft for ServerState {
         Ok(Response::new(reply))
     }
 
+    async fn probe(&self, request: Request<Padding>) -> Result<Response<Padding>, Status> {
+        Ok(Response::new(request.into_inner()))
+    }
+
     async fn get_status(&self, _request: Request<()>) -> Result<Response<MemberStatus>, Status> {
         Ok(Response::new(handlers::status(&self.group)))
     }

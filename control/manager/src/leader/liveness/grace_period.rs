@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use skep_model::NodeId;
+use skep_model::{NodeId, NodeState};
+use skep_orchestrator::state::ClusterState;
 use tokio::time::Instant;
 
 /// The interval between liveness checks.
@@ -19,6 +20,9 @@ const MAX_STALLS: usize = 256;
 /// The extra time that a late node gets for each other late node. When all nodes reconnect to a new leader,
 /// none times out as long as the leader opens 20 sessions per second.
 const GRACE_PER_LATE_NODE: Duration = Duration::from_millis(50);
+/// The extra time that late nodes get if they are the majority. A leader whose port is closed steps down
+/// within this time (`raft/step_down.rs`).
+const GRACE_FOR_MAJORITY: Duration = Duration::from_secs(30);
 
 /// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the
 /// nodes.
@@ -76,21 +80,37 @@ impl StallTracker {
 /// network. Many nodes also need longer to reconnect, because the leader opens their sessions one by one.
 #[derive(Default)]
 pub struct LateNodes {
-    /// For each node id, the peak number of other nodes that were late at the same time.
-    others: BTreeMap<NodeId, u32>,
+    /// The extra time of each late node.
+    graces: BTreeMap<NodeId, Duration>,
 }
 
 impl LateNodes {
     /// Records which nodes are late now. `late` holds all their ids.
-    pub fn update(&mut self, late: &[&NodeId]) {
-        let count = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        let peak = |id: &NodeId| self.others.get(id).map_or(count, |before| count.max(*before));
-        self.others = late.iter().map(|id| ((*id).clone(), peak(id))).collect();
+    pub fn update(&mut self, state: &ClusterState, late: &[&NodeId]) {
+        let others = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let mut grace = GRACE_PER_LATE_NODE * others;
+        if others > 0 && is_leader_suspect(state, late.len()) {
+            grace = grace.max(GRACE_FOR_MAJORITY);
+        }
+        let peak = |id: &NodeId| grace.max(self.grace(id));
+        self.graces = late.iter().map(|id| ((*id).clone(), peak(id))).collect();
     }
 
     /// Returns the extra time that the node gets for its heartbeat. The time does not shrink when other nodes
     /// recover, so the last node to reconnect gets as much time as the first.
     pub fn grace(&self, node_id: &NodeId) -> Duration {
-        GRACE_PER_LATE_NODE * self.others.get(node_id).copied().unwrap_or(0)
+        self.graces.get(node_id).copied().unwrap_or_default()
     }
+}
+
+/// Whether most nodes are late, and the swarm has enough managers to elect another leader. With fewer
+/// managers, waiting would only delay the replacement of tasks.
+fn is_leader_suspect(state: &ClusterState, late: usize) -> bool {
+    let up = || {
+        state
+            .nodes
+            .values()
+            .filter(|node| node.state() != NodeState::Down)
+    };
+    late * 2 > up().count() && up().filter(|node| node.raft_id != 0).count() >= 3
 }

@@ -295,3 +295,22 @@ async fn many_late_nodes_extend_grace_period() {
     assert!(is_down(&leader, ids[0]));
     assert_eq!(leader.log.proposals(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_majority_gets_more_time_if_another_manager_could_lead() {
+    for (managers, beating, timeout) in [(3, 2, 45), (3, 3, 15), (2, 2, 15)] {
+        let ids = ["a", "b", "c", "d", "e"];
+        let leader = watching(&ids);
+        for (raft_id, id) in (1..=managers).zip(ids) {
+            leader.log.edit_node(id, |node| node.raft_id = raft_id);
+        }
+        let sessions = Vec::from_iter(ids[..beating].iter().map(|id| leader.open(id)));
+        for _ in 0..timeout {
+            assert!(!is_down(&leader, "e"), "{managers} managers, {beating} nodes");
+            sessions.iter().for_each(|session| session.heartbeat(0));
+            advance_seconds(1).await;
+        }
+        advance_seconds(1).await;
+        assert!(is_down(&leader, "e"), "{managers} managers, {beating} nodes");
+    }
+}

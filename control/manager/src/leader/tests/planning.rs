@@ -111,23 +111,27 @@ async fn task_is_restarted_after_clock_is_set_back() {
 
 #[tokio::test(start_paused = true)]
 async fn planner_is_not_throttled_by_external_changes() {
-    let log = planning();
-    log.responses
-        .lock()
-        .extend((0..200).map(|_| ScriptedResponse::Late(1)));
-    log.create_service();
-    sleep(Duration::from_millis(100)).await;
-    // The service grows during each proposal, so no plan is ever empty.
-    for replicas in 2..102 {
-        log.edit(|state| {
-            let mode = ReplicatedMode {
-                replicas: Some(replicas),
-            };
-            state.services.edit("web").unwrap().spec.mode = Some(ServiceMode::Replicated(mode));
-        });
-        advance_seconds(1).await;
+    for shares_entry in [false, true] {
+        let log = planning();
+        log.responses
+            .lock()
+            .extend((0..200).map(|_| ScriptedResponse::Late(1)));
+        log.create_service();
+        sleep(Duration::from_millis(100)).await;
+        // The service grows during each proposal, so no plan is ever empty.
+        for replicas in 2..102 {
+            log.edit(|state| {
+                let mode = ReplicatedMode {
+                    replicas: Some(replicas),
+                };
+                state.services.edit("web").unwrap().spec.mode = Some(ServiceMode::Replicated(mode));
+                state.index -= u64::from(shares_entry);
+            });
+            *log.batched.lock() += u64::from(shares_entry);
+            advance_seconds(1).await;
+        }
+        assert_eq!(log.proposals(), 101, "shares an entry: {shares_entry}");
     }
-    assert_eq!(log.proposals(), 101);
 }
 
 #[tokio::test(start_paused = true)]

@@ -87,6 +87,15 @@ impl Connection {
         }
     }
 
+    /// Fails while the leader with this vote steps down.
+    fn check_unmuted(&self, vote: &Vote) -> Result<(), RpcError> {
+        if self.peers.is_muted(vote.leader_id.term.0) {
+            let status = Status::unavailable("this leader steps down");
+            return Err(RPCError::Unreachable(Unreachable::new(&status)));
+        }
+        Ok(())
+    }
+
     /// Awaits the response to a call on the bulk channel. If the member times out or goes silent, the next
     /// call reconnects: TCP may take minutes to notice that a link works again.
     async fn await_response<T>(
@@ -124,6 +133,11 @@ impl Connection {
         let mut client = self.peers.heartbeat(&self.member)?;
         let reply = call_with_timeout(BASE_RPC_TIMEOUT, request, |request| client.heartbeat(request)).await?;
         self.peers.record_response(self.target);
+        let mut cannot_call = self.peers.cannot_call.lock();
+        match reply.cannot_call_leader {
+            true => cannot_call.insert(self.target),
+            false => cannot_call.remove(&self.target),
+        };
         Ok(reply)
     }
 
@@ -180,6 +194,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        self.check_unmuted(&rpc.vote)?;
         let entries = &rpc.entries[..self.append_limit.count(rpc.entries.iter().map(entry_bytes))];
         let term = rpc.vote.leader_id.term.0;
         let last = entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
@@ -221,6 +236,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.check_unmuted(&vote)?;
         let meta = SnapshotMetaRecord::from(&snapshot.meta);
         let last = snapshot.meta.last_log_id;
         let data = snapshot.snapshot;

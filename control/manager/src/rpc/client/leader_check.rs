@@ -20,11 +20,12 @@ use crate::rpc::connection_gate::LastRead;
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
 /// How long the leader may be silent before the node queries the other managers about it. A healthy manager
-/// responds to a ping every second.
-const SILENCE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// responds to a ping every second. The other managers give up on a frozen leader when its lease has expired
+/// (`raft/timing.rs`), so this is longer than both times together.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Delay before the node queries the other managers again.
 const RECHECK_DELAY: Duration = Duration::from_secs(4);
-const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// If a manager has not responded after this time, the node also queries the next manager.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// After this long without a query, the node closes its connection to the other manager.
@@ -190,16 +191,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_leaves_a_frozen_leader_within_three_seconds() {
+    async fn a_node_leaves_a_frozen_leader_within_five_seconds() {
         for responses in [[Some("b"), Some("b")], [None, Some("c")], [Some(""), None]] {
-            let leaves = leaves_within(3, &responding(responses), &LastRead::now()).await;
+            let leaves = leaves_within(5, &responding(responses), &LastRead::now()).await;
             assert!(leaves, "{responses:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn second_frozen_manager_adds_one_second() {
-        assert!(leaves_within(4, &responding([FROZEN, Some("c")]), &LastRead::now()).await);
+        assert!(leaves_within(6, &responding([FROZEN, Some("c")]), &LastRead::now()).await);
     }
 
     #[tokio::test(start_paused = true)]

@@ -35,6 +35,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Raft/Vote", "-----+----+-"),
     ("Raft/InstallSnapshot", "-----+----+-"),
     ("Raft/GetStatus", "-----+----+-"),
+    ("Raft/Probe", "-----+----+-"),
     ("Raft/Discover", "-----+----+-"),
     ("Raft/Heartbeat", "-----+----+-"),
     ("Raft/TransferLeader", "-----+----+-"),
