@@ -2,8 +2,9 @@
 //! plane. `docs/contributing/testing.md` says what is checked, and how to repeat a seed.
 //!
 //! In reading order: `scenario.rs` (the course of a seed), `world`, `faults`, the clients (`counter`,
-//! `services`, `operator`), `checks`, `health` and `lasting_faults`. Below them are the simulated parts:
-//! `host`, `engine`, `network` and `kernel`. `runner` gives each seed its own process.
+//! `services`, `operator`), `checks`, `health`, `lasting_faults` and `partial_faults`. Below them are the
+//! simulated parts: `host`, `engine`, `network` and `kernel`. `runner` gives each seed its own
+//! process.
 #![expect(clippy::unwrap_used, reason = "the whole program is a test")]
 
 mod checks;
@@ -15,6 +16,7 @@ mod host;
 mod lasting_faults;
 mod network;
 mod operator;
+mod partial_faults;
 mod runner;
 mod scenario;
 mod services;

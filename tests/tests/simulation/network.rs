@@ -23,6 +23,10 @@ use crate::world::World;
 
 /// Linux's shortest retransmission timeout.
 const RETRANSMIT: Duration = Duration::from_millis(200);
+const SMALL_PACKET_BYTES: usize = 1400;
+/// The agent's connections give up after about this long without an acknowledgement. Their own timers cannot
+/// do that here, because a simulated socket connects at once and takes all bytes.
+const TCP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A fault of the link from one host to another. The reverse direction is a separate link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +36,14 @@ pub enum LinkFault {
     Lossy,
     /// Delays packets by up to 600 ms.
     Slow,
+    /// Delays every packet by almost 500 ms.
+    Distant,
+    /// Drops the packets of the connections that the sender has opened, as a firewall on the receiver does.
+    PortClosed,
+    /// Like `PortClosed`, but the open connections keep working.
+    NewConnectionsDropped,
+    /// Loses the packets above [`SMALL_PACKET_BYTES`].
+    LargePacketsLost,
 }
 
 #[derive(Default)]
@@ -92,6 +104,10 @@ async fn connection(world: Arc<World>, client: UnixStream, caller: Arc<Agent>, t
     };
     let there = (caller.host, host.id);
     let back = (host.id, caller.host);
+    let is_dropped = [LinkFault::PortClosed, LinkFault::NewConnectionsDropped];
+    if is_dropped.iter().any(|fault| world.network.has(there, *fault)) {
+        return sleep(TCP_TIMEOUT).await;
+    }
     let handshake = async {
         travel(&world, there).await;
         travel(&world, back).await;
@@ -109,8 +125,8 @@ async fn connection(world: Arc<World>, client: UnixStream, caller: Arc<Agent>, t
     };
     let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
     tokio::select! {
-        () = carry(&world, (&caller, from_client), (&callee, to_server)) => {}
-        () = carry(&world, (&callee, from_server), (&caller, to_client)) => {}
+        () = carry(&world, (&caller, from_client), (&callee, to_server), there) => {}
+        () = carry(&world, (&callee, from_server), (&caller, to_client), there) => {}
         () = world.network.resets.notified() => {}
     }
 }
@@ -122,11 +138,13 @@ fn dial(caller: &Agent, callee: &Agent, port: u16) -> io::Result<UnixStream> {
     UnixStream::from_std(OwnedFd::from(socket).into())
 }
 
-/// Carries one direction of a connection. Returns when the connection has ended for both sides.
+/// Carries one direction of a connection. Returns when the connection has ended for both sides. `opened`
+/// is the link from the caller to the callee.
 async fn carry(
     world: &World,
     (sender, mut input): (&Agent, OwnedReadHalf),
     (receiver, mut output): (&Agent, OwnedWriteHalf),
+    opened: (HostId, HostId),
 ) {
     let link = (sender.host, receiver.host);
     // The socket buffers and HTTP/2's windows bound this queue. An empty packet ends the connection.
@@ -153,6 +171,12 @@ async fn carry(
         while let Some((at, bytes)) = packets.recv().await {
             sleep_until(at).await;
             until_open(world, link).await;
+            let is_large = bytes.len() > SMALL_PACKET_BYTES;
+            if world.network.has(opened, LinkFault::PortClosed)
+                || is_large && world.network.has(link, LinkFault::LargePacketsLost)
+            {
+                return sleep(TCP_TIMEOUT).await;
+            }
             if receiver.ended.is_cancelled() {
                 // The host responds with a reset.
                 return travel(world, (link.1, link.0)).await;
@@ -177,6 +201,9 @@ fn delay(world: &World, link: (HostId, HostId)) -> Duration {
     let mut delay = world.millis(0..world.plan.latency_ms);
     if world.network.has(link, LinkFault::Slow) {
         delay += world.millis(0..600);
+    }
+    if world.network.has(link, LinkFault::Distant) {
+        delay += Duration::from_millis(480);
     }
     let mut timeout = RETRANSMIT;
     while world.network.has(link, LinkFault::Lossy) && timeout < RETRANSMIT * 32 && world.one_in(4) {

@@ -1,6 +1,7 @@
 //! The course of one seed: makes a swarm, lets clients and operators work under faults, heals all, and waits
 //! until everything runs. In some seeds, the disk of a manager then goes back to the beginning, and more
-//! faults follow. At the end, one fault lasts until the swarm has noticed it.
+//! faults follow. At the end, one fault lasts until the swarm has noticed it, and the swarm must work during a
+//! partial fault.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::faults::{self, Fault};
 use crate::kernel::{self, HostId};
 use crate::services::Services;
 use crate::world::World;
-use crate::{checks, engine, health, lasting_faults, network, operator};
+use crate::{checks, engine, health, lasting_faults, network, operator, partial_faults};
 
 const FAULT_DURATION: Duration = Duration::from_secs(30);
 /// How long the swarm may take to recover, and the operators to finish.
@@ -97,6 +98,8 @@ impl Scenario {
             self.recover().await;
         }
         lasting_faults::inject(world, &self.services).await;
+        self.recover().await;
+        partial_faults::inject(world, world.pick(&partial_faults::ALL).unwrap()).await;
         self.recover().await;
     }
 

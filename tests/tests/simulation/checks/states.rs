@@ -13,6 +13,8 @@ use crate::engine::STAMP;
 pub struct States {
     /// The first state that was seen at each index.
     by_index: BTreeMap<u64, Arc<ClusterState>>,
+    /// The tasks that were ever on a node without its Engine.
+    without_engine: BTreeSet<TaskId>,
     /// The node of each Raft id and of each task that ever existed.
     raft_ids: BTreeMap<u64, NodeId>,
     task_nodes: BTreeMap<TaskId, NodeId>,
@@ -37,7 +39,7 @@ impl States {
         }
         let before = self.newest();
         self.by_index.insert(state.index, state.clone());
-        check_slots(state);
+        check_slots(state, &mut self.without_engine);
         check_addresses_and_ports(state);
         self.check_owners(state);
         if state.index > before.index {
@@ -105,10 +107,21 @@ impl States {
     }
 }
 
-/// The clients request no `start-first` updates, so a slot has one wanted task at most.
-fn check_slots(state: &ClusterState) {
+/// The clients request no `start-first` updates, so a slot has one wanted task at most. A task whose node has
+/// lacked its Engine does not count, because it serves until its replacement runs.
+fn check_slots(state: &ClusterState, without_engine: &mut BTreeSet<TaskId>) {
     let mut taken = BTreeSet::new();
     for task in state.tasks.values().filter(|task| occupies_slot(task)) {
+        if state
+            .nodes
+            .get(&task.node_id)
+            .is_some_and(|node| node.lacks_engine)
+        {
+            without_engine.insert(task.id.clone());
+        }
+        if without_engine.contains(&task.id) {
+            continue;
+        }
         let slot_key = slot_key_of(task);
         assert!(
             taken.insert((&task.service_id, slot_key)),
