@@ -4,8 +4,7 @@
 //! - [`engine`]: Docker's version and settings.
 //! - [`host`]: kernel, file systems, disks, time, routes, ports in use, the node's certificate.
 //! - [`firewall`]: closed ports, `DOCKER-USER`, mixed variants of iptables.
-//! - [`firewall_bans`]: bans that the routing mesh bypasses.
-//! - [`firewall_mesh`]: nftables chains that close the routing mesh.
+//! - [`firewall_mesh`]: nftables chains that close the routing mesh, or that it bypasses.
 //! - [`firewall_remedy`]: the commands that open ports.
 //! - [`firewall_verdict`]: whether a firewall lets a packet pass.
 //! - [`iptables`], [`nft`]: parse a firewall's rules.
@@ -13,7 +12,6 @@
 
 pub mod engine;
 pub(crate) mod firewall;
-pub(crate) mod firewall_bans;
 pub(crate) mod firewall_mesh;
 pub(crate) mod firewall_remedy;
 pub(crate) mod firewall_verdict;

@@ -38,6 +38,9 @@ pub struct Options {
     /// Whether packets between nodes may bypass the host's network stack and firewall
     #[arg(long, value_name = "BOOL", env = "SKEP_FAST_PATH", action = clap::ArgAction::Set, default_value_t = true)]
     pub fast_path: bool,
+    /// Whether new connections to the routing mesh pass the host's firewall
+    #[arg(long, env = "SKEP_MESH_FIREWALL", value_enum, default_value_t = MeshFirewall::Auto)]
+    pub mesh_firewall: MeshFirewall,
     /// Whether this node keeps a history of who talked to whom
     #[arg(long, value_name = "BOOL", env = "SKEP_FLOW_HISTORY", action = clap::ArgAction::Set, default_value_t = true)]
     pub flow_history: bool,
@@ -53,6 +56,16 @@ pub struct Options {
     /// All options with their origin, for `skep config`
     #[arg(skip)]
     pub settings: Vec<Setting>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum MeshFirewall {
+    /// If the host has rules that could refuse them
+    Auto,
+    /// Always
+    On,
+    /// Never
+    Off,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

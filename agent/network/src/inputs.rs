@@ -8,6 +8,7 @@ use std::sync::Arc;
 use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_ebpf_loader::Hook;
+use skep_host::options::MeshFirewall;
 use skep_model::Assignments;
 use tokio::sync::watch;
 
@@ -36,6 +37,8 @@ pub struct NetworkConfig {
     pub memory: u64,
     /// Whether packets between nodes may bypass the network stack.
     pub fast_path: bool,
+    /// Whether new connections to the routing mesh pass the host's firewall.
+    pub mesh_firewall: MeshFirewall,
     /// Whether the node keeps a history of flows.
     pub flow_history: bool,
     /// The program that moves floating IPs through a cloud provider's API.

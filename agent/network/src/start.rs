@@ -106,11 +106,12 @@ pub async fn start(
     process_memory::trim();
     let flows = Arc::new(data_plane.datapath().flow_tables()?);
     ipv6_default_route::resume(driver.connected_endpoints()).await;
+    let user_rules = watcher::UserRules::read(config.mesh_firewall).await;
     let values = Values::new(
         driver.links().snapshot().await?,
         interfaces.indexes(),
         interfaces.mtu(),
-        watcher::initial_user_rules().await,
+        user_rules.current(),
     );
     let lost_ports = driver.lost_ports().await;
     // If nft does not run, the firewall's step reports that.
@@ -166,7 +167,8 @@ pub async fn start(
         local_networks.clone(),
         bridges,
     ));
-    let (reconciler, helpers) = startup.start_reconciler(features, values, &flows, &probes, &tunnel)?;
+    let (reconciler, helpers) =
+        startup.start_reconciler(features, values, user_rules, &flows, &probes, &tunnel)?;
     let flow_monitor = FlowMonitor::new(
         reconciler.queries.clone(),
         dns_observer,
@@ -409,6 +411,7 @@ impl Startup {
         mut self,
         features: Features,
         values: Values,
+        user_rules: watcher::UserRules,
         flows: &Arc<FlowTables>,
         probes: &ProbeHandle,
         tunnel: &TunnelHandle,
@@ -430,7 +433,8 @@ impl Startup {
             tunnel: tunnel.state.clone(),
             dsr: probes.spoof_test.clone(),
             locals: self.driver.connected_endpoints(),
-            firewall: self.spawn_with(|_, status| watcher::run(status, ingress_address, gwbridge)),
+            firewall: self
+                .spawn_with(|_, status| watcher::run(status, user_rules, ingress_address, gwbridge)),
             ipsec: PolicyEvents::subscribe(),
             ban_table: features.ban_table.status(),
             nft_ended: features.firewall.background_ended(),

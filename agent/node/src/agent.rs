@@ -93,6 +93,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         driver,
         has_data_plane: true,
         fast_path: options.fast_path,
+        mesh_firewall: options.mesh_firewall,
         flow_history: options.flow_history,
         floating_ip_hook: options.floating_ip_hook.clone(),
         newest_level: options.newest_level,

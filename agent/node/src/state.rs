@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use skep_host::options::MeshFirewall;
 use skep_api::InboundTunnel;
 use skep_dashboard::controller;
 use skep_docker::engine::Engine;
@@ -49,6 +50,8 @@ pub struct AgentContext {
     pub has_data_plane: bool,
     /// Whether packets between nodes may bypass the network stack.
     pub fast_path: bool,
+    /// Whether new connections to the routing mesh pass the host's firewall.
+    pub mesh_firewall: MeshFirewall,
     /// Whether the node keeps a history of flows.
     pub flow_history: bool,
     /// The program that moves floating IPs through a cloud provider's API.

@@ -87,7 +87,7 @@ pub mod published {
     /// The port may have had [`PASSED`] earlier. TCP connections that were opened while it had that flag
     /// still go to the firewall.
     pub const WAS_PASSED: u32 = 32;
-    /// The host has rules in `DOCKER-USER`. A packet that can open a flow must pass the firewall first. With
+    /// The host has rules of its own. A packet that can open a flow must pass the firewall first. With
     /// IPv6, it is refused instead. The flag applies only on the entry node.
     pub const DOCKER_USER: u32 = 1 << 14;
     /// The deny list has entries, so the programs look up each client.

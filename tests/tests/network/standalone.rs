@@ -73,6 +73,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Resu
         hook: skep_host::options::Attach::Auto.hook(),
         memory: 0,
         fast_path: true,
+        mesh_firewall: skep_host::options::MeshFirewall::Auto,
         flow_history: true,
         floating_ip_hook: Some(PathBuf::from(super::floating_ip::HOOK)),
         // Only DNS over TLS for outside clients presents a certificate.

@@ -219,6 +219,7 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
         driver: Driver::open(&state_dir, &run_dir).await.unwrap(),
         has_data_plane: false,
         fast_path: true,
+        mesh_firewall: skep_host::options::MeshFirewall::Auto,
         flow_history: true,
         floating_ip_hook: None,
         newest_level,

@@ -13,7 +13,7 @@ use skep_network::links::core::interfaces::HOST_NAME;
 
 use super::firewall_remedy::{Frontend, open_ports};
 use super::firewall_verdict::{Action, Packet, RuleMatch, Table, dropped_by};
-use super::{firewall_bans, firewall_mesh, iptables, nft};
+use super::{firewall_mesh, iptables, nft};
 
 /// Docker's chain for the user's own rules.
 const DOCKER_USER: &str = "DOCKER-USER";
@@ -46,12 +46,11 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let findings = [
         check_readable(facts),
         check_ports(facts),
-        check_forwarding(facts),
+        check_forwarding(facts).or_else(|| firewall_mesh::check(&facts.ruleset, &facts.uplink)),
         check_resolver(facts),
-        firewall_mesh::check(&facts.ruleset, &facts.uplink),
         check_docker_user(facts),
         check_iptables_variants(facts),
-        firewall_bans::check(&facts.ruleset),
+        firewall_mesh::check_bypass(&facts.ruleset),
     ];
     findings.into_iter().flatten().collect()
 }

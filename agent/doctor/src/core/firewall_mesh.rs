@@ -1,11 +1,12 @@
 //! Finds nftables chains that close the routing mesh, on a host whose firewall filters the mesh's clients. A
-//! client's first packet passes the hook `forward` there, and a copy of it then passes `output`.
+//! client's first packet passes the hook `forward` there, and a copy of it then passes `output` on its way to
+//! the loopback. Also warns if the mesh must bypass the host's rules.
 
 use serde_json::Value;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::api::finding::Finding;
 use skep_network::firewall::MESH_FILTER_TABLE;
-use skep_network::links::core::interfaces::HOST_NAME;
+use skep_network::firewall::core::foreign_rules::{docker_closes_gwbridge, in_nftables};
 
 use super::firewall_verdict::{Packet, RuleMatch, dropped_by};
 use super::nft;
@@ -21,11 +22,11 @@ pub fn check(ruleset: &Value, uplink: &str) -> Option<Finding> {
     let copy = Packet {
         port: 30_000,
         from: "",
-        to: Some(HOST_NAME),
+        to: Some("lo"),
         ..client
     };
     let (rule, remedy) = if let Some(rule) = blocking_rule(ruleset, &copy) {
-        let accept = format!("oifname \"{HOST_NAME}\" ct state untracked accept");
+        let accept = "oifname \"lo\" ct state untracked accept";
         (rule, format!("add at the top of that chain: {accept}"))
     } else {
         let rule = blocking_rule(ruleset, &client)?;
@@ -35,6 +36,16 @@ pub fn check(ruleset: &Value, uplink: &str) -> Option<Finding> {
     };
     let text = format!("the firewall closes ports of the routing mesh: {rule}");
     Some(Finding::warning("firewall-mesh", text, remedy))
+}
+
+/// Warns if the host has rules for the routing mesh, but Docker would drop the packets that they admit.
+pub fn check_bypass(ruleset: &Value) -> Option<Finding> {
+    let chain = in_nftables(ruleset).filter(|_| docker_closes_gwbridge(ruleset))?;
+    let text = format!(
+        "the routing mesh bypasses {chain}, because Docker's nftables backend filters {GATEWAY_BRIDGE}"
+    );
+    let remedy = "use the label skep.ingress.allow, and ban clients with skep ingress deny add";
+    Some(Finding::warning("firewall-bypassed", text, remedy))
 }
 
 fn blocking_rule(ruleset: &Value, packet: &Packet<'_>) -> Option<String> {
@@ -85,13 +96,27 @@ mod tests {
             let found = remedy("skep_user", "output", &[other]).unwrap();
             assert!(found.ends_with("ct state untracked accept"), "{found}");
         }
-        let interface = condition(json!({"meta": {"key": "oifname"}}), "skep0");
+        let interface = condition(json!({"meta": {"key": "oifname"}}), "lo");
         assert_eq!(
             remedy("skep_user", "output", &[interface, state("untracked")]),
             None
         );
         // The mesh bypasses the firewall of this host.
         assert_eq!(remedy("other", "output", &[state("new")]), None);
+    }
+
+    #[test]
+    fn bypassed_chain_is_named() {
+        let found = |other: &str, hook: &str| {
+            check_bypass(&json!({"nftables": [
+                {"chain": {"family": "ip", "table": other, "name": "any"}},
+                {"chain": {"family": "ip", "table": "mine", "name": "c", "hook": hook, "policy": "drop"}},
+            ]}))
+        };
+        let text = found("docker-bridges", "forward").unwrap().text;
+        assert!(text.contains("chain c in nftables table ip mine"), "{text}");
+        assert!(found("docker-bridges", "input").is_none());
+        assert!(found("nat", "forward").is_none());
     }
 
     #[test]

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use skep_host::core::iptables::GATEWAY_BRIDGE;
-use skep_network::links::core::interfaces::HOST_NAME;
 
 /// The first packet of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +22,7 @@ impl Packet<'_> {
     pub fn hook(&self) -> &'static str {
         match self.to {
             None => "input",
-            Some(HOST_NAME) if self.from.is_empty() => "output",
+            Some(_) if self.from.is_empty() => "output",
             Some(_) => "forward",
         }
     }

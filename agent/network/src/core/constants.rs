@@ -7,10 +7,8 @@ use std::net::Ipv4Addr;
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
 /// The placeholder address to which a node's own connections to published ports are redirected.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The next hop of the packets that `DOCKER-USER` has admitted to the routing mesh.
-pub const ADMITTED_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
-/// The MTU of the route to [`ADMITTED_ADDRESS`], and of the interface that receives its packets. It is the
-/// largest MTU of a route. These packets have DF, and may be larger than the overlay's MTU.
+/// The MTU of the interface that receives the packets which the firewall has admitted to the routing mesh.
+/// These packets may be larger than the overlay's MTU.
 pub const ADMITTED_MTU: u32 = 65_520;
 /// The VNI of routing mesh packets on their first hop. VNIs below 16 are free, because the swarm's networks
 /// do not use them.

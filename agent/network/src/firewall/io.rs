@@ -4,6 +4,7 @@
 pub(crate) mod conntrack;
 pub mod docker_dns;
 pub(crate) mod firewalld;
+pub(crate) mod foreign_rules;
 pub(crate) mod input_filter;
 pub mod iptables;
 pub(crate) mod nft_events;

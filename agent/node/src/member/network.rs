@@ -155,6 +155,7 @@ fn config(
         is_new,
         data_path_port: data_path_port(&desired.assignments),
         fast_path: context.fast_path,
+        mesh_firewall: context.mesh_firewall,
         flow_history: context.flow_history,
         floating_ip_hook: context.floating_ip_hook.clone(),
         identity: identity.subscribe(),

@@ -36,6 +36,7 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         driver: Driver::open(directory, &run_dir).await.unwrap(),
         has_data_plane: true,
         fast_path: true,
+        mesh_firewall: skep_host::options::MeshFirewall::Auto,
         flow_history: true,
         floating_ip_hook: None,
         newest_level: 1,

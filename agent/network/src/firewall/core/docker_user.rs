@@ -1,11 +1,11 @@
-//! Applies the administrator's rules in `DOCKER-USER` to clients of the routing mesh. On hosts without such
-//! rules, the packets bypass the firewall.
+//! Applies the host's firewall, such as the rules in `DOCKER-USER`, to clients of the routing mesh. On hosts
+//! without foreign rules (`foreign_rules.rs`), the packets bypass the firewall.
 //!
 //! 1. The uplink's eBPF program passes each SYN and each UDP datagram to the stack, with [`UNFILTERED_MARK`].
 //! 2. [`script`] translates the packet's destination to [`ingress_address`]. The packet then passes FORWARD,
 //!    and looks as it does in Swarm.
 //! 3. [`accept_rule`] accepts it if `DOCKER-USER` has not refused it.
-//! 4. [`script`] restores the destination, sends a copy to the data plane, and drops the packet.
+//! 4. [`script`] restores the destination, sends a copy to the data plane through the loopback, and drops the packet.
 //!
 //! The kernel stores a conntrack entry only after FORWARD, so netfilter keeps no state. A connection can
 //! therefore still move to another node. In return, the rules see every packet as a new connection.
@@ -19,7 +19,7 @@ use skep_ebpf_loader::{
 use skep_model::api::advice::Advice;
 
 use crate::bridges::core::gwbridge::first_alias;
-use crate::core::constants::{ADMITTED_ADDRESS, MESH_ADDRESS};
+use crate::core::constants::MESH_ADDRESS;
 use crate::core::nft_syntax::delete_table;
 use crate::core::ports::{group_by_cause, protocol_name};
 use crate::core::problems::Problem;
@@ -29,6 +29,8 @@ use crate::links::core::interfaces::HOST_NAME;
 
 /// The family and name of the nftables table. The family `inet` has no statement `dup`.
 pub const TABLE: &str = "ip skep_user";
+/// The table that takes the copies of admitted packets from the loopback.
+const RETURN_TABLE: &str = "netdev skep_user";
 /// The conntrack zone of the packets that are being filtered ("su"). It is always empty, so an old entry with
 /// the same addresses and ports cannot prevent the translation. It also identifies the packets, because the
 /// administrator's rules may change or test their marks.
@@ -36,15 +38,17 @@ const ZONE: u16 = 0x7375;
 /// The subnet that Docker usually gives `docker_gwbridge`.
 const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
 
-/// The address families in which the host's `DOCKER-USER` has rules. See [`has_rules`]. A ban in another
-/// chain (`bans.rs`, `nft_bans.rs`) counts as an IPv4 rule.
+/// The address families in which the host has rules for the routing mesh.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DockerUser {
+    /// Whether new IPv4 connections pass the firewall. See `detour.rs`.
     pub has_ipv4_rules: bool,
+    /// See [`has_rules`].
     pub has_ipv6_rules: bool,
 }
 
-/// Whether the output of `iptables -S DOCKER-USER` has a rule that may refuse a packet.
+/// Whether the output of `ip6tables -S DOCKER-USER` has a rule that may refuse a packet. Other rules do not
+/// count, because IPv6 rules close ports (see [`restrict_ports`]).
 pub fn has_rules(listed: &str) -> bool {
     let mut rules = listed
         .lines()
@@ -98,24 +102,30 @@ pub fn ingress_address(gwbridge: Option<Ipv4Net>) -> Ipv4Addr {
     }
 }
 
-/// Returns the script for `nft -f` that replaces the table, or removes it if the host has no IPv4 rules.
+/// Returns the script for `nft -f` that removes the tables.
+pub fn removal_script() -> String {
+    delete_table(TABLE) + &delete_table(RETURN_TABLE)
+}
+
+/// Returns the script for `nft -f` that replaces the tables, or removes them if the host has no IPv4 rules.
+/// `host` is the interface index of `skep0`.
 ///
 /// Containers and some other clients reach the mesh through the firewall, at link-local addresses. The table
 /// replaces these addresses with [`ingress_address`] while a packet passes FORWARD.
-pub fn script(tables: &Tables, rules: DockerUser) -> String {
-    let removal = delete_table(TABLE);
+pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
+    let removal = removal_script();
     if !rules.has_ipv4_rules {
         return removal;
     }
     let address = ingress_address(tables.gwbridge.as_ref().map(|bridge| bridge.address));
     let link_local = format!("{{ {MESH_ADDRESS}, {} }}", placeholder_range());
     let without_df = ADMITTED_MARK | ADMITTED_WITHOUT_DF;
-    let copy_chains = copy_chains();
+    let return_path = return_path(host);
     // The rules test the zone of the reply direction, because a migration's zones have only the other one.
     format!(
         "{removal}table {TABLE} {{
 \tchain skep_zone {{
-\t\ttype filter hook prerouting priority raw - 10; policy accept;
+\t\ttype filter hook prerouting priority -390; policy accept;
 \t\tmeta mark {UNFILTERED_MARK:#x} ct zone set {ZONE} meta mark set 0
 \t}}
 \tchain skep_dnat {{
@@ -131,54 +141,44 @@ pub fn script(tables: &Tables, rules: DockerUser) -> String {
 \tchain skep_admit {{
 \t\tmeta mark set {ADMITTED_MARK:#x} meta priority set {ADMITTED_MARK:#x}
 \t\tip frag-off & 0x4000 == 0 meta mark set {without_df:#x} meta priority set {without_df:#x}
-\t\tip daddr set ct original ip daddr dup to {ADMITTED_ADDRESS}
+\t\tip daddr set ct original ip daddr dup to 127.0.0.1
 \t\tdrop
 \t}}
 \tchain skep_after_filter {{
-\t\ttype filter hook forward priority filter + 100; policy accept;
+\t\ttype filter hook forward priority 2000000000; policy accept;
 \t\tct reply zone {ZONE} goto skep_admit
 \t\toifname \"{HOST_NAME}\" ip daddr {address} ip daddr set ct reply ip saddr
 \t\tiifname \"{HOST_NAME}\" ip saddr {address} ip saddr set ct reply ip saddr
 \t}}
-{copy_chains}}}
-"
+}}
+{return_path}"
     )
 }
 
-/// Returns the chains that lead the copy of an admitted packet to the data plane.
+/// Returns the rules that lead the copy of an admitted packet to the data plane.
 ///
-/// The copy passes the hooks `output` and `postrouting`, where the administrator's rules may change its mark.
-/// The mark is therefore saved in the packet's priority, and the last chain restores it from there.
-///
-/// After a change in `output`, the kernel routes the copy again, and so sends it to the loopback. From there,
-/// `skep_retry` sends a second copy. That one already has the administrator's mark, so it keeps its route.
-fn copy_chains() -> String {
-    /// A bit in the priority of the second copy. It prevents a loop.
-    const RETRIED: u32 = 2;
+/// The copy must pass the hook `output`, which Swarm's packets never do. It therefore goes to the loopback,
+/// which even strict firewalls leave open. The administrator's rules may change the copy's mark or its
+/// priority, so both identify it.
+fn return_path(host: u32) -> String {
     let [with_df, without_df] = [ADMITTED_MARK, ADMITTED_MARK | ADMITTED_WITHOUT_DF];
-    let [retried_with_df, retried_without_df] = [with_df | RETRIED, without_df | RETRIED];
-    let first = format!("{with_df:#x}, {without_df:#x}");
+    let admitted = format!("{{ {with_df:#x}, {without_df:#x} }}");
     format!(
-        "\tchain skep_copy {{
-\t\ttype filter hook output priority raw; policy accept;
-\t\t# Without its route, the copy would leave the host.
-\t\tmeta mark {{ {first} }} oifname != \"{HOST_NAME}\" counter drop
-\t}}
-\tchain skep_retry {{
-\t\t# Runs before fragments are reassembled.
-\t\ttype filter hook prerouting priority -500; policy accept;
-\t\tiifname != \"lo\" accept
-\t\tmeta priority {with_df:#x} meta priority set {retried_with_df:#x} dup to {ADMITTED_ADDRESS} drop
-\t\tmeta priority {without_df:#x} meta priority set {retried_without_df:#x} dup to {ADMITTED_ADDRESS} drop
-\t}}
-\tchain skep_restore_mark {{
+        "table {TABLE} {{
+\tchain skep_copy {{
 \t\ttype filter hook postrouting priority 2000000000; policy accept;
-\t\tct state != untracked accept
-\t\toifname \"lo\" meta priority {{ {first} }} accept
-\t\toifname != \"{HOST_NAME}\" meta priority {{ {first}, {retried_with_df:#x}, {retried_without_df:#x} }} counter drop
-\t\tmeta priority {{ {with_df:#x}, {retried_with_df:#x} }} meta mark set {with_df:#x}
-\t\tmeta priority {{ {without_df:#x}, {retried_without_df:#x} }} meta mark set {without_df:#x}
+\t\t# After a change of its mark, the kernel routes the copy again. It must not leave the host.
+\t\toifname != \"lo\" meta priority {admitted} counter drop
 \t}}
+}}
+table {RETURN_TABLE} {{
+\tchain skep_return {{
+\t\ttype filter hook ingress device \"lo\" priority -1000; policy accept;
+\t\tmeta priority {with_df:#x} meta mark set {with_df:#x}
+\t\tmeta priority {without_df:#x} meta mark set {without_df:#x}
+\t\tmeta mark {admitted} fwd to {host}
+\t}}
+}}
 "
     )
 }
@@ -212,6 +212,8 @@ pub struct AcceptChange {
 
 /// Plans [`accept_rule`] and [`jump_rule`], given the output of `iptables -S FORWARD` and whether the chain
 /// `DOCKER-USER` exists. Without an `address`, removes the rules.
+///
+/// Without that chain, as with Docker's nftables backend, the accept rule overrides only the host's default.
 pub fn plan_accept(forward: &str, has_chain: bool, address: Option<Ipv4Addr>) -> AcceptChange {
     // Some versions of iptables print the comment in quotes.
     let forward = forward.replace('"', "");
@@ -224,23 +226,28 @@ pub fn plan_accept(forward: &str, has_chain: bool, address: Option<Ipv4Addr>) ->
     let (own, others): (Vec<&str>, Vec<&str>) =
         rules.iter().copied().partition(|rule| rule.contains(&comment));
     let jump = others.iter().rposition(|rule| rule.ends_with("-j DOCKER-USER"));
-    let desired = match address {
-        Some(address) if has_chain && jump.is_none() => vec![jump_rule(address), accept_rule(address)],
-        Some(address) => vec![accept_rule(address)],
-        None => Vec::new(),
+    let is_open = others.is_empty() && !forward.contains("-P FORWARD DROP");
+    let (position, desired) = match (address, jump) {
+        (Some(address), Some(jump)) => (jump + 1, vec![accept_rule(address)]),
+        (Some(address), None) if has_chain => (0, vec![jump_rule(address), accept_rule(address)]),
+        (Some(address), None) if !is_open => {
+            let is_last = |rule: &&str| iptables_rules::is_own_rule(rule) || iptables_rules::is_default(rule);
+            let position = others.iter().position(is_last).unwrap_or(others.len());
+            (position, vec![accept_rule(address)])
+        }
+        _ => (0, Vec::new()),
     };
     let lines: Vec<String> = desired.iter().map(|rule| rule.join(" ")).collect();
-    if own == lines && jump.is_none_or(|at| rules.get(at + 1) == own.first()) {
+    if own == lines && rules[position..].starts_with(&own) {
         return AcceptChange::default();
     }
     let stale = own
         .iter()
         .rev()
         .map(|rule| Vec::from_iter(rule.split(' ').map(str::to_string)));
-    let first: usize = jump.map_or(1, |at| at + 2);
     AcceptChange {
         stale: stale.collect(),
-        missing: (first..).zip(desired).collect(),
+        missing: (position + 1..).zip(desired).collect(),
     }
 }
 

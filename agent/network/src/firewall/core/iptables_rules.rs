@@ -56,7 +56,7 @@ impl Chain {
             Chain::Output => vec![
                 accept_rule(&format!("-o {HOST_NAME} -d 169.254.0.0/16"), COMMENT),
                 accept_rule(
-                    &format!("-o {HOST_NAME} -m conntrack --ctstate UNTRACKED"),
+                    "-o lo -m conntrack --ctstate UNTRACKED -m addrtype ! --src-type LOCAL",
                     COMMENT,
                 ),
             ],
@@ -135,7 +135,7 @@ pub fn plan_forward(forward: &str) -> ForwardChange {
 
 /// Whether a rule does the work of a policy: it refuses every packet, or it is where ufw begins to log and
 /// reject the packets that none of its rules has matched.
-fn is_default(rule: &str) -> bool {
+pub fn is_default(rule: &str) -> bool {
     let mut words = rule.split(' ');
     words.next() == Some("-j")
         && words.next().is_some_and(|target| {

@@ -14,6 +14,7 @@ use crate::links::core::interfaces::NAME_PREFIX;
 const NFTABLES: u16 = 10 << 8;
 const NEW_TABLE: u16 = NFTABLES;
 const DELETED_TABLE: u16 = NFTABLES | 2;
+const NEW_CHAIN: u16 = NFTABLES | 3;
 const NEW_RULE: u16 = NFTABLES | 6;
 const DELETED_RULE: u16 = NFTABLES | 8;
 /// The message type that ends a transaction.
@@ -56,12 +57,12 @@ impl RuleLossDetector {
     }
 }
 
-/// Whether the datagram reports a new rule in another program's table.
+/// Whether the datagram reports a new rule, chain or policy in another program's table.
 pub fn adds_foreign_rule(datagram: &[u8]) -> bool {
     let mut messages = std::iter::successors(split(datagram), |(_, rest)| split(rest));
     messages.any(|(message, _)| {
-        u16::from_ne_bytes([message[4], message[5]]) == NEW_RULE
-            && !table_name(message).starts_with(TABLE.as_bytes())
+        let is_own = is_for_table(message, TABLE) || table_name(message).starts_with(b"skep_");
+        matches!(u16::from_ne_bytes([message[4], message[5]]), NEW_CHAIN | NEW_RULE) && !is_own
     })
 }
 
@@ -151,6 +152,7 @@ mod tests {
     fn only_new_rules_of_other_programs_are_foreign() {
         let own = [message(NEW_RULE, "skep_dns"), message(DELETED_RULE, "crowdsec")].concat();
         assert!(!adds_foreign_rule(&own));
+        assert!(adds_foreign_rule(&message(NEW_CHAIN, "skeptic")));
         assert!(adds_foreign_rule(&[own, message(NEW_RULE, "crowdsec")].concat()));
     }
 

@@ -4,8 +4,8 @@
 //! express. NetBird 0.30 does that. iptables can still check, insert and delete rules in such a chain.
 //!
 //! nft does not print the options of iptables' extensions, which include comments. So Skep's rules are
-//! recognized by their other matches. Of all other rules, only the target is kept, and whether there is a
-//! condition.
+//! recognized by their other matches. Of all other rules, only the target, the destination and the
+//! interfaces are kept, and whether there are more conditions.
 
 use serde_json::Value;
 use skep_model::GWBRIDGE;
@@ -24,10 +24,8 @@ pub fn to_iptables(chain: Chain, listing: &Value) -> String {
         if let Some(policy) = object["chain"]["policy"].as_str() {
             lines.push(format!("-P {name} {}", policy.to_uppercase()));
         }
-        if let Some(statements) = object["rule"]["expr"].as_array() {
-            let rule = Rule::parse(statements);
-            let text = rule.as_own().map_or_else(|| rule.as_other(), |own| own.join(" "));
-            lines.push(format!("-A {name} {text}"));
+        if let Some(rule) = object.get("rule") {
+            lines.push(format!("-A {name} {}", rule_to_iptables(rule)));
         }
     }
     // The administrator's rules for Skep's interfaces may look like Skep's, which come later. Without this
@@ -41,7 +39,13 @@ pub fn to_iptables(chain: Chain, listing: &Value) -> String {
     lines.join("\n")
 }
 
-/// Stands for all conditions of another program's rule.
+/// Converts a rule object of `nft --json`. The result omits `-A CHAIN`.
+pub fn rule_to_iptables(rule: &Value) -> String {
+    let rule = Rule::parse(rule["expr"].as_array().map_or(&[], Vec::as_slice));
+    rule.as_own().map_or_else(|| rule.as_other(), |own| own.join(" "))
+}
+
+/// Stands for the other conditions of another program's rule.
 const CONDITION: &str = "-m nft";
 
 #[derive(Default)]
@@ -103,12 +107,20 @@ impl<'a> Rule<'a> {
     }
 
     fn as_other(&self) -> String {
-        let is_unconditional = self.matches.is_empty() && self.extensions.is_empty();
-        match self.target {
-            Some(target) if is_unconditional => format!("-j {target}"),
-            Some(target) => format!("{CONDITION} -j {target}"),
-            None => CONDITION.to_string(),
+        let mut options = Vec::new();
+        for (field, option) in [("daddr", "-d"), ("iifname", "-i"), ("oifname", "-o")] {
+            options.extend(self.matches.iter().find_map(|matched| match *matched {
+                [name, _, value] if name != field || value.is_empty() => None,
+                [_, "==", value] => Some(format!("{option} {value}")),
+                [_, "!=", value] => Some(format!("! {option} {value}")),
+                _ => None,
+            }));
         }
+        if options.len() < self.matches.len() + self.extensions.len() {
+            options.push(CONDITION.to_string());
+        }
+        options.extend(self.target.map(|target| format!("-j {target}")));
+        options.join(" ")
     }
 }
 

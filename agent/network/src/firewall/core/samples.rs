@@ -56,7 +56,7 @@ fn docker_user_script() -> String {
         has_ipv4_rules: true,
         has_ipv6_rules: false,
     };
-    docker_user::script(&Tables::default(), rules)
+    docker_user::script(&Tables::default(), rules, LOOPBACK_INDEX)
 }
 
 fn deny_script() -> String {

@@ -13,8 +13,7 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 
 use crate::core::tool_output::first_error;
-use crate::firewall::core::bans;
-use crate::firewall::core::docker_user::{self, DockerUser};
+use crate::firewall::core::docker_user;
 use crate::firewall::core::iptables_rules::{
     Chain, ForwardChange, bridged_rule, first_filter, forwarded_rule, is_forwarded_rule_first, is_own_rule,
     may_block, plan_forward,
@@ -103,51 +102,14 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
     Ok(first_filter(&forward) == Some(Chain::DockerUser))
 }
 
-/// Finds out whether the administrator has rules in DOCKER-USER, or IPv4 bans before it. Rules that `known`
-/// reports count as present, so that no port opens for longer than a reload of the firewall removes them.
-/// Searches the nftables tables for bans only if `has_new_rules`.
+/// Whether the IPv6 chain DOCKER-USER is in use, and has a rule that may refuse a packet.
 ///
 /// # Errors
-/// When iptables or nft cannot be run.
-pub(crate) async fn find_user_rules(known: DockerUser, has_new_rules: bool) -> Result<DockerUser, ToolError> {
-    let found = DockerUser {
-        has_ipv4_rules: known.has_ipv4_rules
-            || has_user_rules(IPV4).await?
-            || has_bans().await
-            || has_new_rules && has_nft_bans().await,
-        has_ipv6_rules: known.has_ipv6_rules || has_user_rules(IPV6).await?,
-    };
-    // The chain outlasts a switch to Docker's nftables backend. That backend would drop every packet that
-    // the chain admits.
-    if found != DockerUser::default() && nftables::has_docker_table().await? {
-        return Ok(DockerUser::default());
-    }
-    Ok(found)
-}
-
-/// A failure is not an error here, because it would keep the rules in DOCKER-USER from being handled.
-/// `iptables-save` may fail at any rule that was added with nft, and `skep doctor` reports that.
-async fn has_bans() -> bool {
-    match skep_host::io::firewall::run("iptables-save", &[]).await {
-        Ok(saved) => saved.is_some_and(|saved| bans::has_bans(&saved)),
-        Err(error) => {
-            tracing::debug!("cannot search the firewall for bans: {error:#}");
-            false
-        }
-    }
-}
-
-/// Like [`has_bans`], for the administrator's own nftables tables.
-async fn has_nft_bans() -> bool {
-    nftables::has_bans().await.unwrap_or_else(|error| {
-        tracing::debug!("cannot search nftables for bans: {error}");
-        false
-    })
-}
-
-async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {
-    let listed = list(tool, Chain::DockerUser).await?;
-    Ok(listed.is_some_and(|rules| docker_user::has_rules(&rules)))
+/// When ip6tables or nft cannot be run.
+pub(crate) async fn has_ipv6_user_rules() -> Result<bool, ToolError> {
+    let listed = list(IPV6, Chain::DockerUser).await?;
+    // The chain outlasts a switch to Docker's nftables backend.
+    Ok(listed.is_some_and(|rules| docker_user::has_rules(&rules)) && !nftables::has_docker_table().await?)
 }
 
 /// Keeps the rules that lead the routing mesh's packets to `address` through DOCKER-USER and then accept them.
@@ -157,7 +119,8 @@ async fn has_user_rules(tool: &'static str) -> Result<bool, ToolError> {
 /// When iptables refuses.
 pub(crate) async fn ensure_mesh_rules(address: Option<Ipv4Addr>) -> Result<(), ToolError> {
     let Some(forward) = list(IPV4, Chain::Forward).await? else {
-        if address.is_none() {
+        // Without iptables, FORWARD does not filter.
+        if address.is_none() || !is_installed(IPV4).await {
             return Ok(());
         }
         let message = "neither iptables nor nft can list FORWARD".to_string();
@@ -257,6 +220,11 @@ pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
 pub(crate) async fn may_block_ipv6_input() -> Result<bool, ToolError> {
     let listed = list(IPV6, Chain::Input).await?;
     Ok(listed.is_some_and(|rules| may_block(Chain::Input, &rules)))
+}
+
+async fn is_installed(tool: &'static str) -> bool {
+    let version = run(tool, "print its version", &["--version"], &[]).await;
+    !matches!(version, Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound)
 }
 
 fn count_own_rules(rules: &str) -> usize {

@@ -6,11 +6,10 @@ use skep_model::api::advice::Advice;
 
 use crate::NetworkError;
 use crate::access::core::{confined_bridges, deny_list};
-use crate::core::nft_syntax::delete_table;
 use crate::core::problems::{Problem, Problems};
 use crate::dns::core::rate_limit;
 use crate::firewall::core::ruleset::TABLE;
-use crate::firewall::core::{docker_user, nft_bans, samples};
+use crate::firewall::core::{docker_user, samples};
 use crate::io::tool_error::ToolError;
 use crate::io::{nft, sysctl};
 
@@ -39,12 +38,13 @@ pub async fn exists() -> Result<bool, ToolError> {
     nft::has_chain("inet", TABLE, "skep_postrouting").await
 }
 
-/// Whether the table that applies `DOCKER-USER` to the routing mesh exists.
+/// Whether the tables exist that apply the host's firewall to the routing mesh.
 ///
 /// # Errors
 /// When nft is not installed.
 pub async fn has_user_table() -> Result<bool, ToolError> {
-    nft::has_chain("ip", "skep_user", "skep_admit").await
+    Ok(nft::has_chain("ip", "skep_user", "skep_admit").await?
+        && nft::has_chain("netdev", "skep_user", "skep_return").await?)
 }
 
 /// Whether the table that marks the packets of confined containers on bridges exists.
@@ -68,17 +68,6 @@ pub async fn has_docker_table() -> Result<bool, ToolError> {
     nft::has_chain("ip", "docker-bridges", "filter-FORWARD").await
 }
 
-/// Whether the administrator's nftables tables have a ban.
-///
-/// # Errors
-/// When nft cannot list the rules.
-pub(crate) async fn has_bans() -> Result<bool, ToolError> {
-    // `--terse` omits the elements of sets, of which a blocklist can have millions.
-    let listed = nft::list(&["--json", "--terse"], &["ruleset"]).await?;
-    let ruleset = serde_json::from_str(&listed).map_err(|error| ToolError::Read("nft", error))?;
-    Ok(nft_bans::find(&ruleset).is_some())
-}
-
 /// Removes Skep's nftables tables if they exist.
 ///
 /// # Errors
@@ -86,7 +75,7 @@ pub(crate) async fn has_bans() -> Result<bool, ToolError> {
 pub async fn remove() -> Result<(), ToolError> {
     let dns_removal = rate_limit::script(&BTreeSet::new());
     let deny_removal = deny_list::removal_script();
-    let user_removal = delete_table(docker_user::TABLE);
+    let user_removal = docker_user::removal_script();
     let mut script =
         format!("{dns_removal}{deny_removal}{user_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
     if has_bridge_table().await? {

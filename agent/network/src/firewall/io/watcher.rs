@@ -1,7 +1,7 @@
 //! Notices when other programs change the node's firewall: `nft flush ruleset`, `firewall-cmd --reload`, or a
 //! restart of Docker (perhaps with another `firewall-backend`). Restores Skep's iptables rules and the
 //! firewalld zone of its interfaces, and turns `ip_forward` on. The reconciler restores the nftables table.
-//! Also reports whether the host has rules in `DOCKER-USER`.
+//! Also reports whether the host's own rules must apply to the routing mesh.
 //!
 //! The kernel notifies this task when Skep's table or rules are flushed. Other changes, such as a new chain
 //! of dockerd, wait for the next regular check. `core/check_schedule.rs` skips that check if nothing has
@@ -14,14 +14,16 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use skep_host::error_format::chain;
+use skep_host::options::MeshFirewall;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::NetworkError;
 use crate::firewall::core::check_schedule::{CheckSchedule, Signs};
+use crate::firewall::core::detour::{Detour, Search};
 use crate::firewall::core::docker_user::DockerUser;
 use crate::firewall::io::nft_events::NftEvents;
-use crate::firewall::io::{firewalld, iptables, nftables};
+use crate::firewall::io::{firewalld, foreign_rules, iptables, nftables};
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
 
@@ -40,18 +42,57 @@ pub struct FirewallStatus {
     pub problems: Vec<String>,
 }
 
-/// Returns the state of `DOCKER-USER` for the reconciler's first pass, which must not open the ports that an
-/// earlier agent has closed. After an error, assumes IPv4 rules until [`run`] knows better.
-pub async fn initial_user_rules() -> DockerUser {
-    match iptables::find_user_rules(DockerUser::default(), true).await {
-        Ok(found) => found,
-        Err(error) => {
-            tracing::warn!(error = %chain(&error), "cannot list DOCKER-USER; assuming that it has rules");
-            DockerUser {
-                has_ipv4_rules: true,
-                has_ipv6_rules: false,
+/// Follows the host's own rules for the routing mesh.
+pub struct UserRules {
+    setting: MeshFirewall,
+    detour: Detour,
+    /// Once true, this stays true, so that no port opens while a reload of the firewall removes the rules.
+    has_ipv6_rules: bool,
+    started_at: Instant,
+}
+
+impl UserRules {
+    /// Reads the rules for the reconciler's first pass, which must not open the ports that an earlier agent
+    /// has closed.
+    pub async fn read(setting: MeshFirewall) -> Self {
+        let mut rules = Self {
+            setting,
+            detour: Detour::default(),
+            has_ipv6_rules: false,
+            started_at: Instant::now(),
+        };
+        if let Err(error) = rules.refresh(true).await {
+            tracing::warn!(error = %chain(&error), "cannot list the IPv6 chain DOCKER-USER");
+        }
+        rules
+    }
+
+    pub fn current(&self) -> DockerUser {
+        DockerUser {
+            has_ipv4_rules: self.setting == MeshFirewall::On || self.detour.is_on(),
+            has_ipv6_rules: self.has_ipv6_rules,
+        }
+    }
+
+    /// Reads the rules again. `has_new_rules` is whether another program may have added one. An error affects
+    /// only IPv6.
+    async fn refresh(&mut self, has_new_rules: bool) -> Result<(), ToolError> {
+        let was_on = self.detour.is_on();
+        if self.setting == MeshFirewall::Auto && (was_on || has_new_rules) {
+            let search = foreign_rules::search().await;
+            self.detour.update(&search, self.started_at.elapsed());
+            match search {
+                _ if self.detour.is_on() == was_on => {}
+                Search::Rules(reason) => {
+                    tracing::info!(reason, "new connections to the routing mesh pass the firewall");
+                }
+                _ => tracing::info!("new connections to the routing mesh bypass the firewall"),
             }
         }
+        if self.setting != MeshFirewall::Off && !self.has_ipv6_rules {
+            self.has_ipv6_rules = iptables::has_ipv6_user_rules().await?;
+        }
+        Ok(())
     }
 }
 
@@ -60,6 +101,7 @@ pub async fn initial_user_rules() -> DockerUser {
 /// interface of `docker_gwbridge`.
 pub async fn run(
     status: watch::Sender<FirewallStatus>,
+    mut user_rules: UserRules,
     mut ingress_address: watch::Receiver<Option<Ipv4Addr>>,
     mut gwbridge: watch::Receiver<Option<String>>,
 ) {
@@ -88,7 +130,15 @@ pub async fn run(
         let address = *ingress_address.borrow_and_update();
         let has_new_rules = events.as_mut().is_none_or(NftEvents::take_new_rules);
         let bridge = gwbridge.borrow_and_update().clone();
-        check(&status, address, bridge.as_deref(), has_new_rules).await;
+        let has_new_rules = has_new_rules || signs.has_legacy_tables;
+        check(
+            &status,
+            &mut user_rules,
+            address,
+            bridge.as_deref(),
+            has_new_rules,
+        )
+        .await;
     }
 }
 
@@ -118,6 +168,7 @@ fn log_events_error(error: &io::Error) {
 
 async fn check(
     status: &watch::Sender<FirewallStatus>,
+    user_rules: &mut UserRules,
     ingress_address: Option<Ipv4Addr>,
     gwbridge: Option<&str>,
     has_new_rules: bool,
@@ -133,7 +184,7 @@ async fn check(
         is_gone
     });
     // This check comes first, because ports may be open until it ends.
-    let user_rules = follow_user_rules(status, known, ingress_address, has_new_rules).await;
+    let user_rules = follow_user_rules(status, user_rules, ingress_address, has_new_rules).await;
     let (rules, zone) = tokio::join!(ensure_rules(gwbridge), firewalld::ensure());
     let errors = [
         user_rules.err().map(|error| error.to_string()),
@@ -156,24 +207,21 @@ async fn has_tables(rules: DockerUser) -> Result<bool, ToolError> {
 
 async fn follow_user_rules(
     status: &watch::Sender<FirewallStatus>,
-    known: DockerUser,
+    user_rules: &mut UserRules,
     ingress_address: Option<Ipv4Addr>,
     has_new_rules: bool,
 ) -> Result<(), ToolError> {
-    let found = iptables::find_user_rules(known, has_new_rules).await?;
-    if found.has_ipv4_rules && !known.has_ipv4_rules {
-        tracing::info!(
-            "the host has bans or rules in DOCKER-USER, so new connections to the routing mesh pass the firewall"
-        );
-    }
+    let refreshed = user_rules.refresh(has_new_rules).await;
+    let found = user_rules.current();
     // Report the rules first, so that they apply even if the accept rule cannot be added.
+    let before = status.borrow().docker_user;
     status.send_if_modified(|status| status.docker_user.replace(found) != Some(found));
     if found.has_ipv4_rules && ingress_address.is_some() {
         iptables::ensure_mesh_rules(ingress_address).await?;
-    } else if known.has_ipv4_rules && !found.has_ipv4_rules {
+    } else if !found.has_ipv4_rules && before.is_none_or(|before| before.has_ipv4_rules) {
         iptables::ensure_mesh_rules(None).await?;
     }
-    Ok(())
+    refreshed
 }
 
 async fn ensure_rules(gwbridge: Option<&str>) -> Result<(), NetworkError> {

@@ -1,14 +1,11 @@
-//! Routes the node's own connections to published ports into the data plane, and also the packets that
-//! `DOCKER-USER` has admitted.
+//! Routes the node's own connections to published ports into the data plane.
 
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
-use netlink_packet_route::route::{RouteAttribute, RouteMetric, RouteProtocol};
-use rtnetlink::RouteMessageBuilder;
 use skep_ebpf_loader::{GATEWAY_MAC, PLACEHOLDERS, PLACEHOLDERS_PREFIX};
 
-use crate::core::constants::{ADMITTED_ADDRESS, ADMITTED_MTU, MESH_ADDRESS, ROUTE_PROTOCOL};
+use crate::core::constants::MESH_ADDRESS;
 use crate::links::core::interfaces::{Route, Snapshot};
 use crate::links::io::netlink::{LinkError, Links};
 
@@ -45,22 +42,6 @@ impl Links {
                     .await?;
             }
         }
-        let route = snapshot.own_routes.get(&Ipv4Net::from(ADMITTED_ADDRESS));
-        if route.is_none_or(|route| route.ifindex != host) {
-            self.add_admitted_route(host).await?;
-        }
         Ok(())
-    }
-
-    async fn add_admitted_route(&self, host: u32) -> Result<(), LinkError> {
-        let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(ADMITTED_ADDRESS, 32)
-            .output_interface(host)
-            .gateway(MESH_ADDRESS)
-            .protocol(RouteProtocol::Other(ROUTE_PROTOCOL))
-            .build();
-        let metrics = vec![RouteMetric::Mtu(ADMITTED_MTU)];
-        route.attributes.push(RouteAttribute::Metrics(metrics));
-        self.replace_route(route, ADMITTED_ADDRESS).await
     }
 }

@@ -42,7 +42,7 @@ pub enum Input {
     /// The liveness and the ended tasks of all nodes.
     Health,
     TunnelAddresses,
-    /// Whether the host has rules in `DOCKER-USER`.
+    /// Whether the host's own rules apply to the routing mesh.
     DockerUser,
     /// Whether this node may reply directly in mode `dsr`.
     DsrAllowed,
@@ -210,7 +210,7 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Firewall, "the firewall")
         .reads(&[
             Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, OpenBridges,
-            BridgePorts, DockerUser, FirewallLoss, NftEvent, Timer,
+            BridgePorts, NodeLinks, DockerUser, FirewallLoss, NftEvent, Timer,
         ]),
 ];
 

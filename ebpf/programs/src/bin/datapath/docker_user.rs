@@ -1,5 +1,5 @@
-//! Lets the node's firewall decide about new connections to the routing mesh, on a host with rules in
-//! `DOCKER-USER`. The firewall sends the packets that it admits into the node's own veth pair
+//! Lets the node's firewall decide about new connections to the routing mesh, on a host with its own
+//! rules. The firewall sends the packets that it admits into the node's own veth pair
 //! (`agent/network/src/firewall/core/docker_user.rs`).
 //!
 //! The other packets of a TCP connection need no check, because they cannot open a flow on any node.

@@ -9,7 +9,7 @@
 //! this node. That task may be on another node, so each node remembers its recent clients. Without a claim,
 //! the datagram is an ordinary outgoing packet, and leaves from a port that is not published.
 //!
-//! On a host with rules in `DOCKER-USER`, the peer's datagrams pass the firewall too, as replies.
+//! On a host with rules of its own, the peer's datagrams pass the firewall too, as replies.
 
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::hash::flow_hash;

@@ -75,10 +75,10 @@ fn table_exists_while_there_are_ipv4_rules() {
             has_ipv4_rules,
             has_ipv6_rules: true,
         };
-        script(&Tables::default(), rules)
+        script(&Tables::default(), rules, 1)
     };
     assert!(text(true).contains("dnat to 172.18.0.2"));
-    assert_eq!(text(false), delete_table(TABLE));
+    assert_eq!(text(false), removal_script());
 }
 
 #[test]
@@ -137,13 +137,30 @@ fn accept_rule_directly_follows_the_administrators_rules() {
 }
 
 #[test]
+fn without_docker_user_the_accept_rule_overrides_only_the_default() {
+    let accept = accept_rule(ADDRESS).join(" ");
+    let own = iptables_rules::Chain::Forward.rules()[0].join(" ");
+    let (accept, own, ban) = (accept.as_str(), own.as_str(), "-s 192.0.2.1/32 -j DROP");
+    let cases: &[(&str, &[&str], Option<usize>)] = &[
+        ("ACCEPT", &[], None),
+        ("DROP", &[], Some(1)),
+        ("ACCEPT", &[ban, "-j REJECT"], Some(2)),
+        ("DROP", &[accept, ban, own], Some(2)),
+        ("DROP", &[ban, accept, own], None),
+    ];
+    for (policy, rules, number) in cases {
+        let lines = String::from_iter(rules.iter().map(|rule| format!("\n-A FORWARD {rule}")));
+        let change = plan_accept(&format!("-P FORWARD {policy}{lines}"), false, Some(ADDRESS));
+        assert_eq!(change.missing.first().map(|(at, _)| *at), *number, "{rules:?}");
+    }
+}
+
+#[test]
 fn own_jump_stands_in_for_dockers() {
     let (jump, accept) = (jump_rule(ADDRESS), accept_rule(ADDRESS));
     let empty = "-P FORWARD ACCEPT";
     let added = plan_accept(empty, true, Some(ADDRESS));
     assert_eq!(added.missing, [(1, jump.clone()), (2, accept.clone())]);
-    let without_chain = plan_accept(empty, false, Some(ADDRESS));
-    assert_eq!(without_chain.missing, [(1, accept.clone())]);
 
     let own = format!("-A FORWARD {}\n-A FORWARD {}", jump.join(" "), accept.join(" "));
     assert_eq!(plan_accept(&own, true, Some(ADDRESS)), AcceptChange::default());

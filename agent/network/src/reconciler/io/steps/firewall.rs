@@ -50,7 +50,8 @@ impl NetworkReconciler {
         let senders = confined_bridges::confined_ports(values.bridge_ports.read(run), locals, tables);
         inputs.extra_chains += &confined_bridges::chain(&senders, tables, inputs.ports);
         let user_rules = *values.docker_user.read(run);
-        let mut script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules);
+        let host = values.node_links.read(run).host;
+        let mut script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules, host);
         self.features.has_bridge_table |= !senders.is_empty();
         if self.features.has_bridge_table {
             script += &confined_bridges::script(&senders);

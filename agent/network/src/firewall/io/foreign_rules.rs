@@ -1,0 +1,43 @@
+//! Lists the host's nftables and iptables-legacy rules for `core/foreign_rules.rs`.
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use skep_host::io::firewall::run;
+
+use crate::firewall::core::detour::Search;
+use crate::firewall::core::foreign_rules::{docker_closes_gwbridge, in_legacy_tables, in_nftables};
+
+/// Searches the host's firewall. Rules that cannot be listed count as foreign.
+pub async fn search() -> Search {
+    try_search()
+        .await
+        .unwrap_or_else(|error| Search::Rules(format!("cannot list the rules: {error:#}")))
+}
+
+async fn try_search() -> anyhow::Result<Search> {
+    // `--terse` omits the elements of sets, of which a blocklist can have millions.
+    let listed = run("nft", &["--json", "--terse", "list", "ruleset"]).await?;
+    let ruleset: Value = serde_json::from_str(&listed.context("nft is not installed")?)?;
+    ensure!(ruleset["nftables"].is_array(), "nft prints an unknown format");
+    if docker_closes_gwbridge(&ruleset) {
+        return Ok(Search::ClosedByDocker);
+    }
+    let chain = match in_nftables(&ruleset) {
+        Some(chain) => Some(chain),
+        None => in_legacy_tables(&save_legacy_tables().await?),
+    };
+    Ok(chain.map_or(Search::NoRules, Search::Rules))
+}
+
+async fn save_legacy_tables() -> anyhow::Result<String> {
+    // The list belongs to the thread's network namespace. It is missing without the kernel's module.
+    let names = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names");
+    if skep_common::default_if_not_found(names)?.is_empty() {
+        return Ok(String::new());
+    }
+    let saved = run("iptables-legacy-save", &[]).await?;
+    saved.context("iptables-legacy has tables, but is not installed")
+}
+
+#[cfg(test)]
+mod tests;
