@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_host::options::MeshFirewall;
 use skep_api::InboundTunnel;
 use skep_dashboard::controller;
 use skep_docker::engine::Engine;
@@ -13,6 +12,7 @@ use skep_docker::task_files::TaskFiles;
 use skep_ebpf_loader::Hook;
 use skep_host::core::nat_addresses::Nat;
 use skep_host::docker_socket;
+use skep_host::options::MeshFirewall;
 use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
 use skep_model::api::setting::Setting;
 use skep_model::desired_state::{DesiredState, Statuses};

@@ -215,12 +215,20 @@ impl Fixture {
     }
 
     fn plan_lists_firewall_rules(&self) -> Result<()> {
-        let plan =
-            self.cluster
-                .node(2)
-                .skep(&["migrate", "plan", "/var/lib/docker/swarm", "--with-unconfirmed"])?;
-        let label = format!("old: skep.ingress.allow={}\n", self.cluster.client.address());
-        ensure!(plan.contains(&label) && !plan.contains("UNRESOLVED"), "{plan}");
+        let plan = |options: &[&str]| {
+            let command = ["migrate", "plan", "/var/lib/docker/swarm", "--with-unconfirmed"];
+            self.cluster.node(2).skep(&[&command, options].concat())
+        };
+        let unresolved = plan(&[])?;
+        ensure!(
+            unresolved.contains("-A DOCKER-USER ! -s") && unresolved.contains("old: pass --allow"),
+            "{unresolved}"
+        );
+        let resolved = plan(&["--allow", "10.0.0.0/8"])?;
+        ensure!(
+            resolved.contains("skep.ingress.allow=10.0.0.0/8\n") && !resolved.contains("UNRESOLVED"),
+            "{resolved}"
+        );
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
-pub const DEFAULT_BRIDGE: &str = "docker0";
+const DEFAULT_BRIDGE: &str = "docker0";
 
 /// Whether Docker created this interface for containers. Docker names its bridges after the first twelve
 /// digits of the network's id.

@@ -16,31 +16,17 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// # Errors
 /// An installed command fails.
 pub async fn iptables_save() -> anyhow::Result<Vec<String>> {
-    save_all_variants("iptables", "/proc/net/ip_tables_names").await
-}
-
-/// Returns the output of `ip6tables-save`, as [`iptables_save`] does for IPv4.
-///
-/// # Errors
-/// An installed command fails.
-pub async fn ip6tables_save() -> anyhow::Result<Vec<String>> {
-    save_all_variants("ip6tables", "/proc/net/ip6_tables_names").await
-}
-
-/// Returns the rules of both variants of `program`, legacy and nft. `legacy_tables` is the file that lists
-/// the legacy variant's tables. The legacy command runs only if that file lists the table `filter`, because
-/// the command would otherwise create the table.
-async fn save_all_variants(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<String>> {
-    let Some(in_use) = run(&format!("{program}-save"), &["-t", "filter"]).await? else {
+    let Some(in_use) = run("iptables-save", &["-t", "filter"]).await? else {
         return Ok(Vec::new());
     };
-    let has_legacy = tokio::fs::read_to_string(legacy_tables)
+    // The legacy command would create the table `filter` if it is missing.
+    let has_legacy = tokio::fs::read_to_string("/proc/net/ip_tables_names")
         .await
         .is_ok_and(|tables| tables.lines().any(|table| table == "filter"));
     let mut all = vec![in_use];
     if has_legacy {
         for variant in ["legacy", "nft"] {
-            let other = run(&format!("{program}-{variant}-save"), &["-t", "filter"]).await?;
+            let other = run(&format!("iptables-{variant}-save"), &["-t", "filter"]).await?;
             all.extend(other.filter(|other| has_effect(other) && rules(other) != rules(&all[0])));
         }
     }

@@ -2,7 +2,9 @@
 //! Every host gets the same table. `port_forwarding.rs` stores the table and turns it into firewall rules.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use skep_model::{PortConfig, Protocol, PublishMode, Service, StringEnum};
 use skep_network::access::core::address_set::AddressSet;
 use skep_network::port_forwarding::core::table::{ForwardedPort, Transport};
@@ -11,7 +13,6 @@ use skep_orchestrator::gateway::is_gateway;
 use skep_orchestrator::network::allow_list::AllowLists;
 use skep_orchestrator::state::ClusterState;
 
-use super::firewall::rule::parse_addresses;
 use super::service_requirements::is_disabled;
 
 /// If this service label is `false`, none of the service's ports are forwarded.
@@ -64,10 +65,10 @@ pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
         return false;
     }
     let parse_all = |texts: Vec<&str>| {
-        texts
-            .into_iter()
-            .filter_map(|text| parse_addresses(text.trim()))
-            .fold(AddressSet::default(), |all, more| all.union(&more))
+        AddressSet::from_networks(texts.into_iter().map(str::trim).filter_map(|text| {
+            let address = || text.parse::<IpAddr>().ok().map(IpNet::from);
+            text.parse().ok().or_else(address)
+        }))
     };
     let hosts = parse_all(state.nodes.values().map(|node| node.address.as_str()).collect());
     let subnets = state.ingress().into_iter().flat_map(|network| &network.ipam);

@@ -9,7 +9,7 @@ use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
-use super::firewall::host::HostRules;
+use super::firewall::HostRules;
 
 pub fn differences(state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
     let mut notes = Vec::new();
@@ -108,7 +108,7 @@ fn host_differences(host: &HostRules) -> Vec<String> {
             ));
         }
     }
-    if !gwbridge_subnets(&host.v6.routes).is_empty() {
+    if !gwbridge_subnets(&host.routes_v6).is_empty() {
         notes.push(format!("{GATEWAY_BRIDGE} has IPv6, but containers will reach the outside by IPv6 only from overlay networks that have IPv6"));
     }
     notes
@@ -155,10 +155,12 @@ mod tests {
 
     #[test]
     fn host_settings_that_stop_working_are_named() {
-        let mut host = HostRules::default();
-        host.v6.routes = "fe80::/64 dev docker_gwbridge proto kernel".into();
+        let mut host = HostRules {
+            routes_v6: "fe80::/64 dev docker_gwbridge proto kernel".into(),
+            ..HostRules::default()
+        };
         assert!(host_differences(&host).is_empty());
-        host.v6.routes += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
+        host.routes_v6 += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
         host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
         assert_eq!(host_differences(&host).len(), 2);
     }

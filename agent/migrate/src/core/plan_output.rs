@@ -44,9 +44,10 @@ pub fn render(old: &OldSwarm, translated: &Translation) -> String {
         ("Published ports", ports(state)),
         ("What differs", differences.collect()),
         (
-            "Rules in DOCKER-USER, and the allow lists that replace them",
-            translated.firewall.lines(),
+            "Rules in DOCKER-USER, which forwarded connections bypass during the migration",
+            translated.firewall.rules.clone(),
         ),
+        ("Allow lists", translated.firewall.allow_lists.clone()),
         (
             "UNRESOLVED: the migration does not start without --allow",
             translated.firewall.unresolved.clone(),

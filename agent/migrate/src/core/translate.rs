@@ -110,7 +110,7 @@ fn check_service_names(old: &OldSwarm, options: &TranslateOptions) -> Result<(),
 }
 
 fn build(old: &OldSwarm, options: &TranslateOptions) -> Result<Translation, TranslateError> {
-    let firewall = firewall::combine(old, &options.firewalls, &options.allowed);
+    let firewall = firewall::check(old, &options.firewalls, &options.allowed);
     let needing_old_nodes = options.needing_old_nodes.clone();
     let needing_old_nodes: BTreeSet<ServiceId> =
         needing_old_nodes.unwrap_or_else(|| first_start::needing_old_nodes(old, &options.inventories));
@@ -118,7 +118,6 @@ fn build(old: &OldSwarm, options: &TranslateOptions) -> Result<Translation, Tran
     let mut builder = Builder {
         old,
         options,
-        allowed: &firewall.allowed,
         pinned_tasks: first_start::pinned_tasks(old, &needing_old_nodes, &mut notes),
         state: ClusterState::default(),
         now: options.now,

@@ -9,7 +9,7 @@ use crate::core::translate::Translation;
 pub fn check_consent(consent: &ConsentOptions, translated: &Translation) -> anyhow::Result<()> {
     ensure!(
         translated.firewall.unresolved.is_empty(),
-        "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNRESOLVED): use --allow to specify who may connect"
+        "DOCKER-USER has rules, which forwarded connections bypass during the migration: use --allow to specify who may connect to the services that the plan lists as UNRESOLVED"
     );
     Ok(translated.notes.check(&consent.accept_loss)?)
 }

@@ -5,28 +5,24 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
-use skep_host::io::firewall::{ip6tables_save, iptables_save, run};
+use skep_host::io::firewall::{iptables_save, run};
 use skep_host::io::system::hostname;
 
-use crate::core::firewall::{HostRules, Listings};
+use crate::core::firewall::HostRules;
 
 /// Reads this host's firewall and routes.
 pub async fn host_rules() -> anyhow::Result<HostRules> {
-    let listings = async |filters: Vec<String>, family: &str| {
-        let routes = run("ip", &[family, "-oneline", "route", "show", "table", "all"]).await?;
-        let routes = routes.context("the command ip is missing: install iproute2")?;
-        anyhow::Ok(Listings { filters, routes })
-    };
-    // A kernel without IPv6 has neither its rules nor its routes.
-    let v6 = match Path::new("/proc/net/if_inet6").exists() {
-        true => listings(ip6tables_save().await?, "-6").await?,
-        false => Listings::default(),
+    // A kernel without IPv6 has no such routes.
+    let routes_v6 = match Path::new("/proc/net/if_inet6").exists() {
+        true => run("ip", &["-6", "-oneline", "route", "show", "table", "all"])
+            .await?
+            .context("the command ip is missing: install iproute2")?,
+        false => String::new(),
     };
     Ok(HostRules {
         host: hostname()?,
-        v4: listings(iptables_save().await?, "-4").await?,
-        v6,
-        nat: run("iptables-save", &["-t", "nat"]).await?.unwrap_or_default(),
+        filters: iptables_save().await?,
+        routes_v6,
         dockerd_flags: dockerd_flags().context("read the command line of dockerd")?,
     })
 }

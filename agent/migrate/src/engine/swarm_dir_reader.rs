@@ -46,7 +46,7 @@ pub struct SwarmReader {
     source: SourceOptions,
     /// The cached unlock key, so that the user is prompted only once.
     unlock_key: Option<String>,
-    /// The firewalls whose rules in `DOCKER-USER` become allow lists. Initially only this host's.
+    /// The firewalls whose rules in `DOCKER-USER` make `--allow` necessary. Initially only this host's.
     firewalls: Vec<HostRules>,
     volumes: HostVolumes,
     inventories: Inventories,

@@ -251,23 +251,18 @@ fn a_service_is_left_behind_with_its_secret() {
     );
 }
 
-/// Closes port 53 to all but 10.0.0.0/8, and the other ports to all but that network and one more address.
 fn firewalls() -> Vec<firewall::HostRules> {
     let saved = "-A DOCKER-USER -s 10.0.0.0/8 -j RETURN\n-A DOCKER-USER -s 192.0.2.7/32 -p tcp -j RETURN\n\
                  -A DOCKER-USER -i eth0 -j DROP\n";
-    let v4 = firewall::Listings {
-        filters: vec![saved.to_string()],
-        routes: "default via 192.0.2.254 dev eth0".to_string(),
-    };
     vec![firewall::HostRules {
         host: "host1".to_string(),
-        v4,
+        filters: vec![saved.to_string()],
         ..Default::default()
     }]
 }
 
 #[test]
-fn docker_user_rules_and_allow_options_become_labels() {
+fn docker_user_rules_require_allow_options() {
     let old = Recording::new("debian-12", "one").old();
     let with = |options: &[&str]| {
         let start = TranslateOptions {
@@ -278,19 +273,25 @@ fn docker_user_rules_and_allow_options_become_labels() {
         translate(&old, &start)
     };
     for (options, expected, is_resolved) in [
-        (&[][..], ["10.0.0.0/8", "10.0.0.0/8"], false),
-        (&["shop_web=all"][..], ["10.0.0.0/8,192.0.2.7", "all"], true),
-        (&["10.2.0.0/16", "shop_web=all"][..], ["10.2.0.0/16", "all"], true),
+        (&[][..], [None, None], false),
+        (&["shop_web=all"], [None, Some("all")], true),
+        (&["10.2.0.0/16"], [Some("10.2.0.0/16"), None], true),
+        (
+            &["10.2.0.0/16", "shop_web=all"],
+            [Some("10.2.0.0/16"), Some("all")],
+            true,
+        ),
     ] {
         let Translation { backup, firewall, .. } = with(options).unwrap();
         let of_swarm = &backup.state.cluster.as_ref().unwrap().spec.labels;
         let of_web = &backup.state.service_named("shop_web").unwrap().spec.labels;
         assert_eq!(
-            [of_swarm, of_web].map(|labels| labels["skep.ingress.allow"].as_str()),
+            [of_swarm, of_web].map(|labels| labels.get("skep.ingress.allow").map(String::as_str)),
             expected
         );
         assert_eq!(firewall.unresolved.is_empty(), is_resolved);
     }
+    assert!(migrate_on(&old, "host1").firewall.unresolved.is_empty());
     assert_eq!(
         with(&["shop=all"]).err(),
         Some(TranslateError::NoService {

@@ -41,8 +41,6 @@ pub struct TranslateOptions {
 pub struct Builder<'a> {
     pub old: &'a OldSwarm,
     pub options: &'a TranslateOptions,
-    /// The labels that replace the rules in `DOCKER-USER`.
-    pub allowed: &'a [AllowRule],
     /// The old tasks whose successors start on the same node.
     pub pinned_tasks: BTreeSet<TaskId>,
     pub state: ClusterState,
@@ -77,7 +75,7 @@ impl Builder<'_> {
     /// Sets the allow list label for the published ports of `service`, or the swarm's default if `service` is
     /// `None`.
     pub fn set_allow_label(&self, service: Option<&str>, labels: &mut Labels) {
-        let mut all = self.allowed.iter();
+        let mut all = self.options.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
             labels.insert(allow_list::LABEL.to_string(), allowed.networks.clone());
             // Mark a service's allow list label to be kept. The service's stack file does not have that

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::connection::HostConnection;
 use super::progress_record::{Host, MigrationRecord, Phase};
 use super::protocol::{HostRequest, HostStatus, Method, Swarm};
-use crate::core::firewall::{self, HostRules};
+use crate::core::firewall::HostRules;
 use crate::core::inventory::{Inventory, is_anonymous};
 use crate::core::multi_host_steps::MigrationState;
 use crate::core::service_routing::{self, Side};
@@ -286,7 +286,7 @@ impl Migrator {
         for (host, saved) in self.record.hosts.iter().zip(&mut inputs.firewalls) {
             if !self.record.moved.contains(&host.id) && !switching.contains(&host.id) {
                 let current: HostRules = self.connection(&host.id).call(&HostRequest::Firewall).await?;
-                if firewall::has_rules(&current) {
+                if !current.user_rules().is_empty() {
                     *saved = current;
                 }
             }

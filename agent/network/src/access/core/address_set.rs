@@ -3,11 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use skep_model::allow_list::ALL;
-
-/// The value of `skep.ingress.allow` that admits no outside client. The swarm's own hosts and containers can
-/// still connect.
-pub const NOBODY: &str = "127.0.0.1";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AddressSet {
@@ -19,21 +14,15 @@ pub struct AddressSet {
 type Ranges = Vec<(u128, u128)>;
 
 impl AddressSet {
-    pub fn all_v4() -> AddressSet {
-        AddressSet::range(Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::BROADCAST.into())
-    }
-
-    pub fn all_v6() -> AddressSet {
-        AddressSet::range(Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::from(u128::MAX).into())
-    }
-
-    pub fn all() -> AddressSet {
-        AddressSet::all_v4().union(&AddressSet::all_v6())
+    fn all() -> AddressSet {
+        let v4 = AddressSet::range(Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::BROADCAST.into());
+        let v6 = AddressSet::range(Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::from(u128::MAX).into());
+        v4.union(&v6)
     }
 
     /// Returns the addresses from `first` to `last`. The set is empty if their families differ, or if `last`
     /// is lower than `first`.
-    pub fn range(first: IpAddr, last: IpAddr) -> AddressSet {
+    fn range(first: IpAddr, last: IpAddr) -> AddressSet {
         let mut clients = AddressSet::default();
         match (first, last) {
             _ if first > last => {}
@@ -106,19 +95,6 @@ impl AddressSet {
             .flat_map(|(first, length)| IpNet::new(first, length))
             .collect()
     }
-
-    /// Returns the value of `skep.ingress.allow` that admits exactly these addresses.
-    pub fn to_label(&self) -> String {
-        let format_network = |network: &IpNet| match network.prefix_len() == network.max_prefix_len() {
-            true => network.addr().to_string(),
-            false => network.to_string(),
-        };
-        match self {
-            _ if self.is_empty() => NOBODY.to_string(),
-            _ if *self == AddressSet::all() => ALL.to_string(),
-            _ => Vec::from_iter(self.networks().iter().map(format_network)).join(","),
-        }
-    }
 }
 
 fn merged(mut ranges: Ranges) -> Ranges {
@@ -174,28 +150,12 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_as_short_as_possible() {
-        assert_eq!(
-            clients("10.0.0.0/9,10.128.0.0/9,10.1.2.3").to_label(),
-            "10.0.0.0/8"
-        );
-        assert_eq!(clients("0.0.0.0/0,::/0").to_label(), "all");
-        assert_eq!(
-            AddressSet::all()
-                .difference(&clients("64.0.0.0/2,::/1"))
-                .to_label(),
-            "0.0.0.0/2,128.0.0.0/1,8000::/1"
-        );
-        assert_eq!(
-            clients("10.0.0.0/8")
-                .intersection(&clients("fd00::/8"))
-                .to_label(),
-            NOBODY
-        );
-        assert_eq!(
-            AddressSet::all().difference(&AddressSet::all()),
-            AddressSet::default()
-        );
+    fn lists_of_networks_are_as_short_as_possible() {
+        let merged = clients("10.0.0.0/9,10.128.0.0/9,10.1.2.3");
+        assert_eq!(merged.networks(), parse("10.0.0.0/8").unwrap());
+        let rest = clients("all").difference(&clients("64.0.0.0/2,::/1"));
+        assert_eq!(rest.networks(), parse("0.0.0.0/2,128.0.0.0/1,8000::/1").unwrap());
+        assert!(clients("all").difference(&clients("0.0.0.0/0,::/0")).is_empty());
     }
 
     /// Compares the operations with those on bits, for all subsets of the last six IPv6 addresses, where sums

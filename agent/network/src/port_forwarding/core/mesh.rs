@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use crate::firewall::core::samples::forwarding_table;
 
-    fn adapted(published_port: u16, allowed: &str) -> (u32, AddressSet, usize) {
+    fn adapted(published_port: u16, allowed: &str) -> (u32, String, usize) {
         let mut entries = [PublishedEntry {
             protocol: Protocol::Tcp,
             published_port,
@@ -102,21 +102,18 @@ mod tests {
             tasks: Arc::new([]),
         }];
         let problems = adapt(&mut entries, &forwarding_table());
-        (
-            entries[0].flags,
-            AddressSet::from_allow_list(&entries[0].allowed),
-            problems.len(),
-        )
+        let networks = Vec::from_iter(entries[0].allowed.iter().map(IpNet::to_string));
+        (entries[0].flags, networks.join(","), problems.len())
     }
 
     #[test]
     fn hosts_are_admitted_while_they_check_the_same_list() {
         let (flags, allowed, problems) = adapted(80, "198.51.100.0/24");
         assert_eq!((flags, problems), (published::PASSED, 0));
-        assert_eq!(allowed.to_label(), "192.0.2.1,192.0.2.2/31,198.51.100.0/24");
+        assert_eq!(allowed, "192.0.2.1/32,192.0.2.2/31,198.51.100.0/24");
         let (flags, allowed, _) = adapted(81, "198.51.100.0/24");
         assert_eq!(
-            (flags, allowed.to_label().as_str()),
+            (flags, allowed.as_str()),
             (published::WAS_PASSED, "198.51.100.0/24")
         );
     }
@@ -125,9 +122,9 @@ mod tests {
     fn a_list_that_became_stricter_is_not_open_through_other_hosts() {
         let (_, allowed, problems) = adapted(80, "192.0.2.0/29");
         assert_eq!(
-            (allowed.to_label().as_str(), problems),
-            ("127.0.0.1,192.0.2.0,192.0.2.4/30", 1)
+            (allowed.as_str(), problems),
+            ("127.0.0.1/32,192.0.2.0/32,192.0.2.4/30", 1)
         );
-        assert_eq!(adapted(80, "192.0.2.2").1.to_label(), "127.0.0.1");
+        assert_eq!(adapted(80, "192.0.2.2").1, "127.0.0.1/32");
     }
 }
