@@ -5,7 +5,8 @@
 pub const UPLINK_RAW_IP: u16 = 1;
 /// The interface is a bridge. Its program handles only ARP and IPv6 neighbour solicitations.
 pub const UPLINK_BRIDGE: u16 = 2;
-/// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC address.
+/// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC address,
+/// and for those of the macvlan uplinks above the bridge.
 pub const UPLINK_BRIDGE_PORT: u16 = 4;
 /// Uplink flag: other nodes are not expected on this interface, so packets with their source addresses get no
 /// special trust.
@@ -22,15 +23,23 @@ pub const ADMITTED_MARK: u32 = 0x736b_0040;
 /// every packet that it returns (net/ipv4/netfilter/nf_dup_ipv4.c).
 pub const ADMITTED_WITHOUT_DF: u32 = 1;
 
-/// A value of the map `UPLINKS`, whose key is the interface index. An interface without an entry has no
-/// flags.
+/// A value of the map `UPLINKS`, whose key is the interface index or a [`macvlan_key`]. An interface without
+/// an entry has no flags.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct UplinkValue {
     /// `UPLINK_` bits.
     pub flags: u16,
-    /// The bridge's MAC address. It is set only with [`UPLINK_BRIDGE_PORT`].
+    /// The bridge's MAC address. It is set only with [`UPLINK_BRIDGE_PORT`]. The entry of a [`macvlan_key`]
+    /// has the macvlan's address here.
     pub bridge_mac: [u8; 6],
+}
+
+/// The key in `UPLINKS` for the MAC address of a macvlan uplink above a bridge. No interface index has the
+/// highest bit.
+#[inline(always)]
+pub const fn macvlan_key([_, _, c, d, e, f]: [u8; 6]) -> u32 {
+    u32::from_be_bytes([c | 0x80, d, e, f])
 }
 
 /// The value of `OUTER_HEADER`: the outer header fields that `from_overlay` needs after decapsulation.

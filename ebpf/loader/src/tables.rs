@@ -213,8 +213,13 @@ pub enum UplinkKind {
     Ethernet,
     /// Packets have no link-layer header.
     RawIp,
-    /// The interface is a bridge. `ports` are the interface indexes of its ports.
-    Bridge { mac: [u8; 6], ports: Vec<u32> },
+    /// The interface is a bridge. `ports` are the interface indexes of its ports. `macvlans` are the MAC
+    /// addresses of the uplinks above it.
+    Bridge {
+        mac: [u8; 6],
+        ports: Vec<u32>,
+        macvlans: Vec<[u8; 6]>,
+    },
     /// The interface gets no program. Its clients reach published ports through the firewall.
     Unattached,
 }

@@ -24,6 +24,7 @@ const TESTS: &[Test<()>] = &[
     slow("nat", |()| checks::run(&table::NAT)),
     slow("vpn", |()| checks::run(&table::VPN)),
     slow("bridge", |()| checks::run(&table::BRIDGE)),
+    slow("macvlan", |()| checks::run(&table::MACVLAN)),
     slow("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),
     slow("ipv6_only", |()| checks::run(&table::IPV6_ONLY)),
     slow("one_host_on_loopback", |()| loopback::one_host_on_loopback()),

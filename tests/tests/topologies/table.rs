@@ -174,6 +174,27 @@ fn connect_bridges(fixture: &Fixture) -> Result<()> {
     )
 }
 
+/// Unraid and some NAS systems: the host has an address on a macvlan above a bridge. The first bridge has no
+/// address itself.
+pub const MACVLAN: Topology = Topology {
+    connect: connect_macvlans,
+    ..BRIDGE
+};
+
+fn connect_macvlans(fixture: &Fixture) -> Result<()> {
+    connect_bridges(fixture)?;
+    fixture.on_nodes(
+        "for i in 0 1; do
+            ip -4 address flush dev vmbr$i
+            ip link add shim$i link vmbr$i address 52:54:00:01:0$i:0$N up type macvlan mode bridge
+        done
+        ip address add 192.168.50.$N/24 dev shim0
+        ip address add 192.168.60.$N/24 dev shim1
+        ip address add 192.168.61.$N/24 dev vmbr1
+        ip route add default via 192.168.50.250",
+    )
+}
+
 /// The swarm runs over a private network. A VPN serves only clients, who also dial an address of the public
 /// interface through it.
 pub const TWO_INTERFACES: Topology = Topology {

@@ -16,7 +16,7 @@ use skep_ebpf_common::{
 };
 
 use crate::core::multicast;
-use crate::core::uplink_map::uplinks;
+use crate::core::uplink_map;
 use crate::tables::{EndpointEntry, NetworkEntry, RouterEntry, ServiceEntry, Tables};
 
 macro_rules! contents {
@@ -92,7 +92,7 @@ pub fn contents_with(
     contents
         .node_addresses
         .extend(unconfirmed.map(|other| (address(*other), 1)));
-    contents.uplinks = uplinks(tables);
+    contents.uplinks = uplink_map::map_entries(tables);
     contents.own_addresses = own_addresses(tables, macs);
     contents.networks = tables
         .networks

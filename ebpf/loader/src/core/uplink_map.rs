@@ -5,11 +5,25 @@ use std::collections::BTreeMap;
 
 use skep_ebpf_common::{
     UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY, UplinkValue,
+    macvlan_key,
 };
 
 use crate::tables::{Tables, UplinkEntry, UplinkKind};
 
-/// Returns the contents of the `UPLINKS` map. An interface that has a floating IP but is not listed as an
+/// Returns the contents of the `UPLINKS` map.
+pub fn map_entries(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
+    let mut entries = uplinks(tables);
+    for uplink in &tables.uplinks {
+        if let UplinkKind::Bridge { macvlans, .. } = &uplink.kind {
+            for &bridge_mac in macvlans {
+                entries.insert(macvlan_key(bridge_mac), UplinkValue { flags: 0, bridge_mac });
+            }
+        }
+    }
+    entries
+}
+
+/// Returns the interfaces that get the program, each with its entry. An interface that has a floating IP but is not listed as an
 /// uplink is assumed to be Ethernet.
 pub fn uplinks(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
     let floating_ips = tables.floating_ips.iter().filter(|entry| entry.ifindex != 0);
@@ -34,7 +48,7 @@ fn values(uplink: &UplinkEntry) -> Vec<(u32, UplinkValue)> {
     match &uplink.kind {
         UplinkKind::Ethernet => vec![uplink_entry(0)],
         UplinkKind::RawIp => vec![uplink_entry(UPLINK_RAW_IP)],
-        UplinkKind::Bridge { mac, ports } => {
+        UplinkKind::Bridge { mac, ports, .. } => {
             let ports = ports.iter().map(|port| (*port, value(UPLINK_BRIDGE_PORT, *mac)));
             ports.chain([uplink_entry(UPLINK_BRIDGE)]).collect()
         }

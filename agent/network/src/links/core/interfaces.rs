@@ -57,6 +57,8 @@ pub struct Link {
     pub layer: LinkLayer,
     /// The index of the bridge of which this interface is a port.
     pub bridge: Option<u32>,
+    /// The index of the interface below this one, if this is a macvlan.
+    pub macvlan_parent: Option<u32>,
     pub group: u32,
     /// The id of the network namespace that has the other end of a veth, unless that is the node's own.
     pub peer_namespace: Option<i32>,

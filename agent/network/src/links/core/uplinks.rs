@@ -88,6 +88,7 @@ fn uplinks(
         })
     });
     let mut uplinks: Vec<UplinkEntry> = entries.collect();
+    add_macvlans(snapshot, &mut uplinks);
     uplinks.sort_by_key(|uplink| uplink.is_secondary);
     if let Some(first) = uplinks.first_mut() {
         first
@@ -95,6 +96,29 @@ fn uplinks(
             .extend(snapshot.by_index(LOOPBACK_INDEX).into_iter().flat_map(addresses));
     }
     uplinks
+}
+
+/// Lets each bridge take the packets of the macvlan uplinks above it, even if it has no address itself. The
+/// bridge is primary if one of them is, because the other nodes' packets then arrive on its ports.
+fn add_macvlans(snapshot: &Snapshot, uplinks: &mut [UplinkEntry]) {
+    let above_bridges = Vec::from_iter(uplinks.iter().filter_map(|uplink| {
+        let link = snapshot.by_index(uplink.ifindex)?;
+        let parent = snapshot.by_index(link.macvlan_parent?)?;
+        let mac: [u8; 6] = link.mac.as_slice().try_into().ok()?;
+        (snapshot.bridges.contains(&parent.name)).then_some((parent, mac, uplink.is_secondary))
+    }));
+    for (parent, mac, is_secondary) in above_bridges {
+        let Some(bridge) = uplinks.iter_mut().find(|uplink| uplink.ifindex == parent.index) else {
+            continue;
+        };
+        if bridge.kind == UplinkKind::Unattached {
+            bridge.kind = kind(snapshot, parent);
+        }
+        if let UplinkKind::Bridge { macvlans, .. } = &mut bridge.kind {
+            macvlans.push(mac);
+            bridge.is_secondary &= is_secondary;
+        }
+    }
 }
 
 /// Returns the addresses of primary uplinks. Another program's socket conflicts with a published port only on
@@ -176,6 +200,7 @@ fn kind(snapshot: &Snapshot, link: &Link) -> UplinkKind {
         (LinkLayer::Ethernet, Ok(mac)) if snapshot.bridges.contains(&link.name) => UplinkKind::Bridge {
             mac,
             ports: ports(snapshot, link).map(|port| port.index).collect(),
+            macvlans: Vec::new(),
         },
         (LinkLayer::Ethernet, _) => UplinkKind::Ethernet,
         (LinkLayer::RawIp, _) => UplinkKind::RawIp,
@@ -256,6 +281,7 @@ mod tests {
         let bridge = UplinkKind::Bridge {
             mac: [2; 6],
             ports: vec![5],
+            macvlans: Vec::new(),
         };
         let expected = [
             (3, UplinkKind::Ethernet),

@@ -199,10 +199,15 @@ pub fn read_link(message: &LinkMessage) -> Link {
             {
                 link.bridge = Some(*index)
             }
+            LinkAttribute::Link(index) if has_info(message, &LinkInfo::Kind(InfoKind::MacVlan)) => {
+                link.macvlan_parent = Some(*index)
+            }
             LinkAttribute::LinkInfo(infos) => link.vxlan = read_vxlan(infos),
             _ => {}
         }
     }
+    // The index of a parent in another namespace means nothing here.
+    link.macvlan_parent.take_if(|_| link.peer_namespace.is_some());
     link
 }
 

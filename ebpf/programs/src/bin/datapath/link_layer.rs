@@ -2,12 +2,14 @@
 //! header.
 //!
 //! IP packets for a bridge are handled on its ports. With `bridge-nf-call-iptables`, the kernel translates
-//! their addresses before they reach the bridge's own ingress hook (net/bridge/br_netfilter_hooks.c). ARP and
-//! neighbour solicitations are handled on the bridge, because they must still reach the other ports.
+//! their addresses before they reach the bridge's own ingress hook (net/bridge/br_netfilter_hooks.c). The same
+//! holds for a macvlan above the bridge. ARP and neighbour solicitations are handled on the bridge, because
+//! they must still reach the other ports.
 
 use aya_ebpf::bindings::__sk_buff;
 use skep_ebpf_common::{
     UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY, mac_key,
+    macvlan_key,
 };
 use skep_ebpf_programs::headers::ETHERTYPE_ARP;
 use skep_ebpf_programs::packet::Packet;
@@ -43,7 +45,7 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
         if is_discovery
             || !skb
                 .load::<6>(0)
-                .is_ok_and(|mac| mac_key(mac) == mac_key(uplink.bridge_mac))
+                .is_ok_and(|mac| mac_key(mac) == mac_key(uplink.bridge_mac) || is_macvlan(mac))
         {
             return IGNORE;
         }
@@ -53,6 +55,11 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
         return IGNORE;
     }
     u32::from(uplink.flags)
+}
+
+#[inline(always)]
+fn is_macvlan(mac: [u8; 6]) -> bool {
+    unsafe { UPLINKS.get(macvlan_key(mac)) }.is_some_and(|entry| mac_key(entry.bridge_mac) == mac_key(mac))
 }
 
 #[inline(always)]
