@@ -3,6 +3,7 @@
 pub mod constants;
 pub mod endpoint;
 pub(crate) mod name_hash;
+pub(crate) mod netfilter;
 pub(crate) mod netlink_message;
 pub(crate) mod nft_syntax;
 pub mod ports;

@@ -60,9 +60,5 @@ pub const fn is_mesh_address_v6(address: Address) -> bool {
         && address.words_be[3] == const { (BITS as u32).to_be() }
 }
 
-/// The SO_MARK ("skgu") of the sockets with which the agent reserves published ports. These sockets bypass
-/// the bind check and do not count as listeners. Unprivileged processes cannot set a mark.
-pub const GUARD_MARK: u32 = 0x736b_6775;
-
 const _: () = assert!(size_of::<Dialed>() == 24);
 const _: () = assert!(size_of::<DialedValue>() == 100);

@@ -30,17 +30,6 @@ pub const POLICY_PROTECTED_AUDIT: u32 = 1 << 15;
 /// endpoints may not connect to it over IPv6.
 pub const HOST_MODE_PORT: u32 = 1 << 16;
 
-/// The packet mark (`skb->mark`) for a packet that egress rules allow only if it is a reply from a host-mode
-/// port. The node's firewall drops the packet unless conntrack confirms that it is a reply. The data plane
-/// cannot check this itself, because it never sees the requests to host-mode ports. `source_ports.rs` also
-/// uses the mark, for the replies to a task's own datagrams.
-pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
-/// The packet mark (`skb->mark`) for a packet from a [`Workload::CONFINED`] container to a node or a floating
-/// IP. If the destination port is published, the node's firewall translates the source to an address that no
-/// node has. Otherwise the connection would come from the node's address, which the gateway's allow lists
-/// admit.
-pub const CONFINED_MARK: u32 = 0x736b_0063;
-
 /// The value of `WORKLOADS`: the service that owns an endpoint, and the rules that apply. The key is the same
 /// as in `ENDPOINTS`. On a network with policy, every container's endpoint has an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

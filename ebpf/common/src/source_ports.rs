@@ -3,9 +3,6 @@
 
 use crate::{Address, EndpointKey};
 
-/// The packet mark (`skb->mark`) for a task's datagram that must leave from the published port. The node's
-/// firewall translates the source.
-pub const SOURCE_PORT_MARK: u32 = 0x736b_0070;
 /// The number of slots in `UDP_CLIENTS` (512 KiB).
 pub const CLIENT_SLOTS: u32 = 1 << 16;
 /// How long a claim or a client is remembered after its last datagram, in seconds. This is the longest idle

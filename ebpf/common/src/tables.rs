@@ -191,10 +191,6 @@ pub struct EndpointValue {
     pub vip: Address,
 }
 
-/// The packet mark (`skb->mark`) with which the node's firewall admits a packet to an alias. The packet is a
-/// reply, or is for a published port.
-pub const TRACKED_MARK: u32 = 0x736b_0074;
-
 /// The source address with which a confined container on one of Docker's bridges reaches a host port of its
 /// own node. It is the first address of 198.18.0.0/15, which no node has.
 pub const CONFINED_BRIDGE_SOURCE: [u8; 4] = [198, 18, 0, 0];

@@ -14,15 +14,6 @@ pub const UPLINK_SECONDARY: u16 = 8;
 /// A default route leads out of this interface.
 pub const UPLINK_DEFAULT_ROUTE: u16 = 16;
 
-/// The packet mark (`skb->mark`) with which an uplink's program passes a client's packet to the node's
-/// firewall. See [`crate::published::DOCKER_USER`].
-pub const UNFILTERED_MARK: u32 = 0x736b_0055;
-/// The packet mark with which the firewall returns such a packet to the data plane, if its rules allow it.
-pub const ADMITTED_MARK: u32 = 0x736b_0040;
-/// A bit that is added to [`ADMITTED_MARK`] if the client sent the packet without DF. The firewall sets DF on
-/// every packet that it returns (net/ipv4/netfilter/nf_dup_ipv4.c).
-pub const ADMITTED_WITHOUT_DF: u32 = 1;
-
 /// A value of the map `UPLINKS`, whose key is the interface index or a [`macvlan_key`]. An interface without
 /// an entry has no flags.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -11,6 +11,7 @@ pub mod foreign_rules;
 pub(crate) mod host_port_rule;
 pub(crate) mod input_filter;
 pub(crate) mod iptables_rules;
+pub(crate) mod mark_chains;
 pub(crate) mod nft_events;
 pub(crate) mod nft_listing;
 pub(crate) mod ruleset;

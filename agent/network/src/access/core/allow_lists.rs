@@ -14,6 +14,7 @@ use skep_ebpf_loader::{
 };
 use skep_model::{Address, Assignments, PublishMode, TaskAssignment, address_ports};
 
+use crate::core::netfilter::{INPUT_ACCESS, PREROUTING_ACCESS};
 use crate::core::nft_syntax::{accept_rules, family, nft_set, sorted_set};
 use crate::core::ports::{Port, ports_in_mode, protocol_name};
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
@@ -181,7 +182,7 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
     // its connection. The client then sends its own reset, which must reach the task to close the connection.
     format!(
         "\tchain skep_access {{
-\t\ttype filter hook prerouting priority mangle; policy accept;
+\t\t{PREROUTING_ACCESS}
 \t\tiifname {{ \"lo\", \"{HOST_NAME}\" }} accept
 {nodes}\t\tiifgroup {ENDPOINT_GROUP} accept
 \t\tmeta iifkind \"bridge\" iif != {uplinks} accept
@@ -189,7 +190,7 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
 \t\ttcp flags & (syn | rst) == rst accept
 {dedicated_rules}{dedicated}{other_rules}\t}}
 \tchain skep_access_redirected {{
-\t\ttype filter hook input priority mangle; policy accept;
+\t\t{INPUT_ACCESS}
 \t\tiifname \"lo\" accept
 \t\tct status & dnat == 0 accept
 \t\tct direction reply accept

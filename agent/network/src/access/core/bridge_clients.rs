@@ -8,10 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_ebpf_loader::{CONFINED_MARK, Tables};
+use skep_ebpf_loader::Tables;
 
 use crate::access::core::allow_lists::AddressScope;
 use crate::core::constants::RESOLVER;
+use crate::core::netfilter::{PREROUTING_ACCESS, is_confined};
 use crate::core::nft_syntax::{accept_rules, address_matches, nft_set, port_matches};
 use crate::core::ports::Port;
 
@@ -33,7 +34,7 @@ pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>) -> String {
     for ((floating_ip, is_protected), ports) in &ports {
         for mut ports in port_matches(ports) {
             if !is_protected {
-                ports += &format!(" meta mark {CONFINED_MARK:#x}");
+                ports += &format!(" {}", is_confined());
             }
             match floating_ip {
                 Some(address) => {
@@ -62,7 +63,7 @@ pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>) -> String {
 \t\tip daddr {RESOLVER} accept
 {dedicated_rules}{dedicated}{shared_rules}\t}}
 \tchain skep_bridge_clients {{
-\t\ttype filter hook prerouting priority mangle; policy accept;
+\t\t{PREROUTING_ACCESS}
 \t\tmeta iifkind \"bridge\" iif != {open} goto skep_bridge_ports
 \t}}
 "
@@ -111,7 +112,7 @@ mod tests {
         let text = chains(&tables, &BTreeSet::new());
         let expected = "\t\tip daddr 192.0.2.50 tcp dport { 3306 } goto skep_bridge_refusal
 \t\tip daddr { 192.0.2.50 } accept
-\t\ttcp dport { 8080 } meta mark 0x736b0063 goto skep_bridge_to_swarm
+\t\ttcp dport { 8080 } ct label 115 ct direction original goto skep_bridge_to_swarm
 \t\ttcp dport { 5432 } goto skep_bridge_to_swarm
 ";
         assert!(text.contains(expected), "{text}");

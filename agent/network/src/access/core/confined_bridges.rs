@@ -1,5 +1,5 @@
 //! Keeps a confined container confined when it sends through one of Docker's bridges. Its packets to the
-//! swarm's addresses get [`CONFINED_MARK`], as they do in the data plane.
+//! swarm's addresses count as confined, like those that the data plane marks.
 //!
 //! The container is recognized by its port on the bridge, because it can forge its addresses. Only the family
 //! `bridge` sees that port, and only the family `inet` knows the local addresses. So there are two steps.
@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_ebpf_loader::{CONFINED_MARK, Tables, Workload};
+use skep_ebpf_loader::{CONFINED_SENDER_MARK, Tables, Workload};
 
 use crate::core::endpoint::Endpoints;
+use crate::core::netfilter::PREROUTING_FIRST;
 use crate::core::nft_syntax::{address_matches, delete_table, nft_set, port_matches};
 use crate::core::ports::Port;
 use crate::links::core::interfaces::Snapshot;
@@ -17,8 +18,6 @@ use crate::links::core::interfaces::Snapshot;
 /// The table of the first step. It exists only while it is needed, because a kernel may lack its family.
 pub const TABLE_NAME: &str = "skep_bridged";
 pub const TABLE_CHAIN: &str = "skep_confined_senders";
-/// The mark that a packet has between the two steps.
-const SENDER_MARK: u32 = 0x736b_0062;
 
 /// The interface indexes of containers' bridge ports, by the interface index of each overlay endpoint.
 pub type BridgePorts = BTreeMap<u32, BTreeSet<u32>>;
@@ -61,21 +60,25 @@ pub fn script(senders: &BTreeSet<u32>) -> String {
     format!(
         "{removal}table bridge {TABLE_NAME} {{
 \tchain {TABLE_CHAIN} {{
-\t\t# Runs before br_netfilter calls the chains of the family inet.
-\t\ttype filter hook prerouting priority -300; policy accept;
-\t\tiif {senders} meta mark set {SENDER_MARK:#x}
+\t\t{PREROUTING_FIRST}
+\t\tiif {senders} meta mark set {CONFINED_SENDER_MARK:#x}
 \t}}
 }}
 "
     )
 }
 
-/// Returns the chain of the second step; empty if there are no `senders`. `published` are the ports of the
+/// Returns the chain of the second step, which has no rules without `senders`. `published` are the ports of the
 /// routing mesh. They are refused at unconfirmed addresses, which may belong to other hosts.
 pub fn chain(senders: &BTreeSet<u32>, tables: &Tables, published: &BTreeSet<Port>) -> String {
-    if senders.is_empty() {
-        return String::new();
-    }
+    let rules = match senders.is_empty() {
+        true => String::new(),
+        false => sender_rules(tables, published),
+    };
+    format!("\tchain skep_confined_bridges {{\n{rules}\t}}\n")
+}
+
+fn sender_rules(tables: &Tables, published: &BTreeSet<Port>) -> String {
     let mut rules = String::new();
     let unconfirmed = Vec::from_iter(tables.unconfirmed_addresses.iter().copied());
     for destination in address_matches("daddr", &unconfirmed) {
@@ -90,16 +93,9 @@ pub fn chain(senders: &BTreeSet<u32>, tables: &Tables, published: &BTreeSet<Port
     // The IPv6 proxy of a host port also receives multicast.
     destinations.push("ip6 daddr ff00::/8".to_string());
     for destination in destinations {
-        rules += &format!("\t\t{destination} meta mark set {CONFINED_MARK:#x} accept\n");
+        rules += &format!("\t\t{destination} goto skep_confine\n");
     }
-    format!(
-        "\tchain skep_confined_bridges {{
-\t\ttype filter hook prerouting priority mangle - 2; policy accept;
-\t\tmeta mark != {SENDER_MARK:#x} accept
-{rules}\t\tmeta mark set 0
-\t}}
-"
-    )
+    rules
 }
 
 #[cfg(test)]

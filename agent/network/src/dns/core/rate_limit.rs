@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use crate::core::netfilter::{OUTPUT_RAW, PREROUTING_RAW};
 use crate::core::nft_syntax::{self, delete_table, nft_set};
 
 /// The name of the nftables table, which is in the family `inet`.
@@ -79,10 +80,10 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     format!(
         "{removal}table inet {TABLE} {{
 {sets}\tchain skep_queries {{
-\t\ttype filter hook prerouting priority raw; policy accept;
+\t\t{PREROUTING_RAW}
 {queries}\t}}
 \tchain skep_replies {{
-\t\ttype filter hook output priority raw; policy accept;
+\t\t{OUTPUT_RAW}
 {replies}\t}}
 }}
 "

@@ -8,6 +8,7 @@ use skep_model::{Assignments, NetworkAttachment, TaskState, v4};
 
 use crate::core::constants::DNS_PORT;
 use crate::core::endpoint::ConnectedEndpoint;
+use crate::core::netfilter::{OUTPUT_DNAT_FIRST, OUTPUT_RAW};
 use crate::dns::core::container_table::DOCKER_RESOLVER;
 
 /// The address on which Skep's DNS server listens inside each container. It avoids port 53, so that the
@@ -69,7 +70,7 @@ fn nat_chain(condition: &str) -> String {
     format!(
         "\tchain skep_dns_redirect {{
 \t\t# Before Docker's own rules.
-\t\ttype nat hook output priority -110; policy accept;
+\t\t{OUTPUT_DNAT_FIRST}
 \t\tip daddr {DOCKER_RESOLVER} {condition}udp dport {DNS_PORT} dnat to {LISTEN_ADDRESS}
 \t\tip daddr {DOCKER_RESOLVER} {condition}tcp dport {DNS_PORT} dnat to {LISTEN_ADDRESS}
 \t}}
@@ -86,7 +87,7 @@ fn stateless_chains(condition: &str) -> String {
         "\tchain skep_dns_ports {{
 {rules}\t}}
 \tchain skep_dns_redirect {{
-\t\ttype filter hook output priority raw; policy accept;
+\t\t{OUTPUT_RAW}
 \t\toif \"lo\" jump skep_dns_ports
 \t}}
 "

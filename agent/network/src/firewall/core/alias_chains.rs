@@ -7,6 +7,9 @@ use std::net::Ipv4Addr;
 use skep_ebpf_loader::{GATEWAY_MAC, GwbridgeEntry, TRACKED_MARK};
 
 use crate::bridges::core::gwbridge::first_alias;
+use crate::core::netfilter::{
+    DNAT_GATEWAY, INPUT_AFTER_NAT, OUTPUT_BEFORE_DNAT, POSTROUTING_LAST, PREROUTING_AFTER_DNAT, SNAT_INBOUND,
+};
 use crate::links::core::interfaces::ENDPOINT_GROUP;
 
 fn alias_range(bridge: &GwbridgeEntry) -> String {
@@ -42,35 +45,34 @@ pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str) -> String {
 {ports}\t\tmeta nfproto ipv4 dnat ip to {address}
 \t}}
 \tchain skep_from_aliases {{
-\t\ttype nat hook prerouting priority dstnat - 2; policy accept;
+\t\t{DNAT_GATEWAY}
 \t\t# A forged packet from the bridge must not reach a port on the loopback.
 \t\tip daddr 127.0.0.0/8 accept
 \t\t{from_aliases} ether saddr {gateway_mac} fib daddr type != local goto skep_gateway
 \t}}
 \tchain skep_to_aliases {{
-\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\t{SNAT_INBOUND}
 \t\t{to_aliases} ip saddr != {node} fib saddr type local snat ip to {address}
 \t\t{to_aliases} {from_aliases} snat ip to {address}
 \t\t{to_aliases} iifgroup {ENDPOINT_GROUP} snat ip to {address}
 \t\t{to_aliases} snat ip to ip saddr
 \t}}
 \tchain skep_tracked {{
-\t\t# Runs after the administrator's rules, which may change marks.
-\t\ttype filter hook postrouting priority 2000000000; policy accept;
+\t\t{POSTROUTING_LAST}
 \t\t{to_aliases} ct state established,related meta mark set {TRACKED_MARK:#x} accept
 \t\t{to_aliases} ct status dnat meta mark set {TRACKED_MARK:#x}
 \t}}
 \tchain skep_loopback_source {{
-\t\t# Runs before DNAT routes the packet again. A connection's first packet does not match yet.
-\t\ttype filter hook output priority -110; policy accept;
+\t\t# A connection's first packet does not match yet.
+\t\t{OUTPUT_BEFORE_DNAT}
 \t\tip saddr 127.0.0.0/8 ct direction original ct reply ip saddr {range} ip saddr set {address}
 \t}}
 \tchain skep_loopback_routed {{
-\t\ttype filter hook prerouting priority dstnat + 1; policy accept;
+\t\t{PREROUTING_AFTER_DNAT}
 \t\t{loopback_reply} ip daddr set {address}
 \t}}
 \tchain skep_loopback_restored {{
-\t\ttype filter hook input priority 110; policy accept;
+\t\t{INPUT_AFTER_NAT}
 \t\t{loopback_reply} ip daddr set ct original ip saddr
 \t}}
 "

@@ -1,21 +1,23 @@
-//! Firewall rules for connections from confined containers to host-mode ports. As in the routing mesh, the
-//! server must see [`confined_source`] as the client, and not an address of a node or a bridge. If the
-//! firewall cannot translate a connection in that way, it refuses the connection.
+//! Firewall rules for connections from confined containers to published ports. The server must see
+//! [`confined_source`] as the client. Allow lists would admit an address of a node or a bridge. If the
+//! firewall cannot translate a connection in that way, as with IPv6, it refuses the connection.
 //!
-//! A connection to another node is masqueraded, and loses its packet mark. The container's node therefore
-//! gives the packets an unusual TTL, from which the server's node restores the mark. The TTL passes routers
-//! and NAT. Whoever forges it only loses privileges.
+//! A connection to the routing mesh enters it on this node, whichever node the container dials. A connection
+//! to another node's host-mode port is masqueraded, and loses its label. The container's node therefore gives
+//! the packets an unusual TTL, from which the server's node restores the label. The TTL passes routers and
+//! NAT. Whoever forges it only loses privileges.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use skep_ebpf_loader::{CONFINED_BRIDGE_SOURCE, CONFINED_MARK, Tables};
+use skep_ebpf_loader::{CONFINED_BRIDGE_SOURCE, Tables};
 use skep_model::{Assignments, PublishMode, TaskAssignment, address_ports, predefined_name};
 
+use crate::core::netfilter::{FORWARD_BEFORE_FILTER, INPUT_BEFORE_FILTER, SNAT_CONFINED, is_confined};
 use crate::core::nft_syntax::{address_matches, nft_set, port_matches};
 use crate::core::ports::{Port, PortRecord, ports_in_mode};
-use crate::firewall::core::ruleset::{FirewallInputs, TO_HOST, confined_source, is_confined};
-use crate::links::core::interfaces::ENDPOINT_GROUP;
+use crate::firewall::core::ruleset::{FirewallInputs, TO_HOST, confined_source};
+use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
 /// The TTL or hop limit with which a confined container's packets leave for another node. Common operating
 /// systems use 64, 128 or 255.
@@ -30,26 +32,31 @@ pub fn chains(inputs: &FirewallInputs<'_>, assignments: &Assignments, tables: &T
     let bridge_source = Ipv4Addr::from(CONFINED_BRIDGE_SOURCE);
     // nft has no empty sets, and no interface has the index 0.
     let open = nft_set([0].iter().chain(&inputs.open_bridges));
-    let mut text = format!(
+    let mesh_refusals: String = port_matches(inputs.ports)
+        .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
+        .collect();
+    let ports = host_ports(inputs, assignments);
+    let (remote_clients, proxies) = match ports.is_empty() {
+        true => Default::default(),
+        false => (remote_client_rules(tables), proxy_chain(&ports)),
+    };
+    format!(
         "\tchain skep_confined_forward {{
-\t\ttype filter hook forward priority filter - 1; policy accept;
-\t\t{is_confined} meta nfproto ipv6 ct status dnat ct state new counter reject
+\t\t{FORWARD_BEFORE_FILTER}
+{mesh_refusals}\t\t{is_confined} meta nfproto ipv6 ct status dnat ct state new counter reject
 \t\t{is_confined} meta nfproto ipv4 ip ttl set {SENT_TTL}
 \t\t{is_confined} meta nfproto ipv6 ip6 hoplimit set {SENT_TTL}
 \t}}
-\tchain skep_confined_host_source {{
-\t\ttype nat hook postrouting priority srcnat - 3; policy accept;
+\tchain skep_confined_source {{
+\t\t{SNAT_CONFINED}
+\t\t{is_confined} oifname \"{HOST_NAME}\" snat ip to {source}
 \t\t{is_confined} oifgroup {ENDPOINT_GROUP} snat ip to {bridge_source}
 \t\t{is_confined} meta oifkind \"bridge\" oif != {open} ct status dnat snat ip to {source}
 \t}}
-"
-    );
-    let ports = host_ports(inputs, assignments);
-    if !ports.is_empty() {
-        text += &remote_clients_chain(tables);
-        text += &proxy_chain(&ports);
-    }
-    text
+\tchain skep_confined_remote {{
+{remote_clients}\t}}
+{proxies}"
+    )
 }
 
 /// The ports that lead to containers on this node. A task on the host's network counts as a process of the
@@ -72,25 +79,19 @@ fn host_ports(inputs: &FirewallInputs<'_>, assignments: &Assignments) -> BTreeSe
     ports
 }
 
-/// Returns the chain that marks the connections of other nodes' confined containers. It checks the source,
+/// Returns the rules that label the connections of other nodes' confined containers. They check the source,
 /// because an outside client must not be able to hide its address.
-fn remote_clients_chain(tables: &Tables) -> String {
+fn remote_client_rules(tables: &Tables) -> String {
     let nodes = tables.node_addresses.iter().copied();
     let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = nodes.partition(IpAddr::is_ipv4);
     let mut rules = String::new();
     for (ttl, nodes) in [("ip ttl", v4), ("ip6 hoplimit", v6)] {
         for from_node in address_matches("saddr", &nodes) {
-            rules += &format!(
-                "\t\t{ttl} {MIN_RECEIVED_TTL}-{SENT_TTL} {from_node} ct state new {TO_HOST} meta mark set {CONFINED_MARK:#x}\n"
-            );
+            rules +=
+                &format!("\t\t{ttl} {MIN_RECEIVED_TTL}-{SENT_TTL} {from_node} {TO_HOST} goto skep_confine\n");
         }
     }
-    format!(
-        "\tchain skep_confined_remote {{
-\t\ttype filter hook prerouting priority mangle + 1; policy accept;
-{rules}\t}}
-"
-    )
+    rules
 }
 
 /// Returns the chain that refuses the connections which the firewall has not forwarded. Docker's proxy or
@@ -101,7 +102,7 @@ fn proxy_chain(ports: &BTreeSet<Port>) -> String {
     let rules: String = port_matches(ports).map(refusal).collect();
     format!(
         "\tchain skep_confined_proxies {{
-\t\ttype filter hook input priority filter - 1; policy accept;
+\t\t{INPUT_BEFORE_FILTER}
 {rules}\t}}
 "
     )
@@ -150,5 +151,6 @@ mod tests {
     fn a_task_on_the_hosts_network_stays_reachable() {
         let text = chains_with_task("000000000000000000000host");
         assert!(!text.contains("8090"), "{text}");
+        assert!(text.contains("snat ip to 198.18.0.1"), "{text}");
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! The names of Docker's table and chains are from moby daemon/libnetwork/resolver_unix.go.
 
+use crate::core::netfilter::LOOPBACK_INGRESS;
 use crate::core::nft_syntax::delete_table;
 use crate::core::proc_net_tcp::server_ports_at;
 use crate::dns::core::container_table::DOCKER_RESOLVER;
@@ -33,7 +34,7 @@ pub fn script(udp: u16, tcp: u16) -> String {
     format!(
         "{}{}table {TABLE} {{
 \tchain skep_dns_ports {{
-\t\ttype filter hook ingress device \"lo\" priority filter; policy accept;
+\t\t{LOOPBACK_INGRESS}
 {}\t}}
 }}
 ",

@@ -20,6 +20,10 @@ use skep_model::api::advice::Advice;
 
 use crate::bridges::core::gwbridge::first_alias;
 use crate::core::constants::MESH_ADDRESS;
+use crate::core::netfilter::{
+    DETOUR_ZONE, DNAT_DETOUR, FORWARD_DETOUR, FORWARD_LAST, LOOPBACK_INGRESS, POSTROUTING_LAST,
+    PREROUTING_FIRST,
+};
 use crate::core::nft_syntax::delete_table;
 use crate::core::ports::{group_by_cause, protocol_name};
 use crate::core::problems::Problem;
@@ -31,10 +35,6 @@ use crate::links::core::interfaces::HOST_NAME;
 pub const TABLE: &str = "ip skep_user";
 /// The table that takes the copies of admitted packets from the loopback.
 const RETURN_TABLE: &str = "netdev skep_user";
-/// The conntrack zone of the packets that are being filtered ("su"). It is always empty, so an old entry with
-/// the same addresses and ports cannot prevent the translation. It also identifies the packets, because the
-/// administrator's rules may change or test their marks.
-const ZONE: u16 = 0x7375;
 /// The subnet that Docker usually gives `docker_gwbridge`.
 const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
 
@@ -125,16 +125,15 @@ pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
     format!(
         "{removal}table {TABLE} {{
 \tchain skep_zone {{
-\t\ttype filter hook prerouting priority -390; policy accept;
-\t\tmeta mark {UNFILTERED_MARK:#x} ct zone set {ZONE} meta mark set 0
+\t\t{PREROUTING_FIRST}
+\t\tmeta mark {UNFILTERED_MARK:#x} ct zone set {DETOUR_ZONE} meta mark set 0
 \t}}
 \tchain skep_dnat {{
-\t\t# Runs after the rules of a migration, which mark the connections that another host has checked.
-\t\ttype nat hook prerouting priority dstnat - 5; policy accept;
-\t\tct reply zone {ZONE} dnat to {address}
+\t\t{DNAT_DETOUR}
+\t\tct reply zone {DETOUR_ZONE} dnat to {address}
 \t}}
 \tchain skep_before_filter {{
-\t\ttype filter hook forward priority filter - 10; policy accept;
+\t\t{FORWARD_DETOUR}
 \t\toifname \"{HOST_NAME}\" ip daddr {link_local} ct status dnat ip daddr set {address}
 \t\tiifname \"{HOST_NAME}\" ip saddr {link_local} ct status dnat ip saddr set {address}
 \t}}
@@ -145,8 +144,8 @@ pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
 \t\tdrop
 \t}}
 \tchain skep_after_filter {{
-\t\ttype filter hook forward priority 2000000000; policy accept;
-\t\tct reply zone {ZONE} goto skep_admit
+\t\t{FORWARD_LAST}
+\t\tct reply zone {DETOUR_ZONE} goto skep_admit
 \t\toifname \"{HOST_NAME}\" ip daddr {address} ip daddr set ct reply ip saddr
 \t\tiifname \"{HOST_NAME}\" ip saddr {address} ip saddr set ct reply ip saddr
 \t}}
@@ -166,14 +165,14 @@ fn return_path(host: u32) -> String {
     format!(
         "table {TABLE} {{
 \tchain skep_copy {{
-\t\ttype filter hook postrouting priority 2000000000; policy accept;
+\t\t{POSTROUTING_LAST}
 \t\t# After a change of its mark, the kernel routes the copy again. It must not leave the host.
 \t\toifname != \"lo\" meta priority {admitted} counter drop
 \t}}
 }}
 table {RETURN_TABLE} {{
 \tchain skep_return {{
-\t\ttype filter hook ingress device \"lo\" priority -1000; policy accept;
+\t\t{LOOPBACK_INGRESS}
 \t\tmeta priority {with_df:#x} meta mark set {with_df:#x}
 \t\tmeta priority {without_df:#x} meta mark set {without_df:#x}
 \t\tmeta mark {admitted} fwd to {host}

@@ -7,15 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::{
-    CONFINED_MARK, GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, REPLY_ONLY_MARK, Tables,
-    UNFILTERED_MARK, placeholders, published,
+    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, Tables, UNFILTERED_MARK, placeholders,
+    published,
 };
 
 use crate::core::constants::{DNS_PORT, MESH_ADDRESS, RESOLVER};
 use crate::core::endpoint::ConnectedEndpoint;
+use crate::core::netfilter::{
+    DNAT_HAIRPIN, DNAT_PORTS, FORWARD_FILTER, OUTPUT_DNAT_CONNECTED_UDP, OUTPUT_DNAT_HAIRPIN,
+    OUTPUT_DNAT_PORTS, OUTPUT_FILTER, OUTPUT_RAW, POSTROUTING_AFTER_SNAT, PREROUTING_RAW, SNAT_INBOUND,
+    SNAT_MASQUERADE, is_confined,
+};
 use crate::core::nft_syntax::{nft_set, port_matches, port_set};
 use crate::core::ports::{Port, PortRecord, protocol_name, ranges};
 use crate::firewall::core::alias_chains::{self, from_aliases};
+use crate::firewall::core::mark_chains;
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
 /// The name of Skep's nftables table, which is in the family `inet`.
@@ -41,7 +47,8 @@ pub struct FirewallInputs<'a> {
     pub data_path_port: u16,
     /// The node's advertised address, if the node is behind one-to-one NAT.
     pub public_address: Option<IpAddr>,
-    /// The text of additional chains, which come from `access/`, `host_ports/` and `mesh/`.
+    /// The text of additional chains, which come from `access/`, `host_ports/` and `mesh/`. The base chains
+    /// jump to some of them.
     pub extra_chains: String,
 }
 
@@ -96,8 +103,8 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 ///   of all containers.
 /// - No container reaches the node's loopback, and no other host reaches a port that is published there.
 /// - Connections into an overlay can be opened from outside only through a published port.
-/// - A container with egress rules can only reply on its host-mode ports (see [`REPLY_ONLY_MARK`]).
-/// - A confined container reaches published ports as an outside client (see [`confined_chains`]).
+/// - A container with egress rules can only reply on its host-mode ports (`mark_chains.rs`).
+/// - A confined container reaches published ports as an outside client (`confined_host_ports.rs`).
 /// - A packet that must pass `DOCKER-USER` is dropped while the table of `docker_user.rs` is missing.
 /// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
@@ -141,71 +148,64 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let data_path_port = inputs.data_path_port;
     let extra_chains = &inputs.extra_chains;
     let hairpin = hairpin_chains(inputs, &open);
-    let confined = confined_chains(inputs);
+    let marks = mark_chains::chains();
     let connected_udp = connected_udp_chain(inputs);
     format!(
         "table inet {TABLE}
 delete table inet {TABLE}
 table inet {TABLE} {{
 \tchain skep_raw_prerouting {{
-\t\ttype filter hook prerouting priority raw; policy accept;
+\t\t{PREROUTING_RAW}
 \t\tudp dport {data_path_port} meta iifkind \"bridge\" fib saddr . iif oif missing counter drop
 \t\tip daddr {node} udp dport {data_path_port} notrack accept
 \t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
 \t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
 \t\tmeta mark {UNFILTERED_MARK:#x} counter drop
 \t}}
-\tchain skep_reply_only {{
-\t\t# Runs after conntrack.
-\t\ttype filter hook prerouting priority mangle - 1; policy accept;
-\t\tmeta mark {REPLY_ONLY_MARK:#x} ct direction reply meta mark set 0
-\t\tmeta mark {REPLY_ONLY_MARK:#x} counter drop
-\t}}
 \tchain skep_raw_output {{
-\t\ttype filter hook output priority raw; policy accept;
+\t\t{OUTPUT_RAW}
 \t\tudp dport {data_path_port} notrack
 \t}}
-{extra_chains}{hairpin}{confined}\tchain skep_host_ports {{
+{marks}{extra_chains}{hairpin}\tchain skep_host_ports {{
 {to_aliases}\t}}
 \tchain skep_host_ports_direct {{
 {to_containers}\t}}
 {connected_udp}{gwbridge}\tchain skep_prerouting {{
-\t\ttype nat hook prerouting priority dstnat; policy accept;
+\t\t{DNAT_PORTS}
 \t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
 {to_mesh}{container_clients}\t\tmeta iifkind \"bridge\" iif != {open} goto skep_host_ports_direct
 \t\tgoto skep_host_ports
 \t}}
 \tchain skep_output {{
-\t\ttype nat hook output priority -100; policy accept;
+\t\t{OUTPUT_DNAT_PORTS}
 \t\tip daddr {RESOLVER} accept
 {host_clients}\t}}
 \tchain skep_snat {{
-\t\t# Runs before Docker masquerades the subnets of its bridges.
-\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\t{SNAT_INBOUND}
 \t\toifname \"{HOST_NAME}\" ip daddr {{ {MESH_ADDRESS}, {placeholders} }} snat ip to {node}
 \t\toifgroup {group} ip saddr 127.0.0.0/8 snat ip to {node}
 \t\tiifgroup {group} oifgroup {group} snat ip to {node}
 {bridge_clients}\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
 \t}}
 \tchain skep_postrouting {{
-\t\t# Runs after the administrator's SNAT rules, because the first translation wins.
-\t\ttype nat hook postrouting priority srcnat + 100; policy accept;
+\t\t{SNAT_MASQUERADE}
 {masquerade}\t}}
 \tchain skep_to_bridge {{
 \t\tct status dnat accept
 \t\tcounter drop
 \t}}
 \tchain skep_forward {{
-\t\ttype filter hook forward priority filter; policy accept;
+\t\t{FORWARD_FILTER}
 \t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
 \t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
 {to_gwbridge}{to_bridges}\t}}
-\tchain skep_drop_snat_vxlan {{
-\t\ttype filter hook postrouting priority srcnat + 1; policy accept;
+\tchain skep_after_snat {{
+\t\t{POSTROUTING_AFTER_SNAT}
 \t\tudp dport {data_path_port} ct status snat counter drop
+\t\tct status & (snat | confirmed) == snat goto skep_check_snat_port
 \t}}
 \tchain skep_filter_output {{
-\t\ttype filter hook output priority filter; policy accept;
+\t\t{OUTPUT_FILTER}
 \t\toifgroup {group} ct state new ct status & dnat == 0 counter reject with icmpx type admin-prohibited
 \t}}
 }}
@@ -247,38 +247,9 @@ fn connected_udp_chain(inputs: &FirewallInputs<'_>) -> String {
     rules += &format!("\t\t{to_mesh} dnat ip to {}\n", inputs.node_address);
     format!(
         "\tchain skep_connected_udp {{
-\t\t# Runs after the rules of Docker and of a migration.
-\t\ttype nat hook output priority -99; policy accept;
+\t\t{OUTPUT_DNAT_CONNECTED_UDP}
 \t\tmeta l4proto != udp accept
 {rules}\t}}
-"
-    )
-}
-
-/// Matches the packets of a confined container to a node or a floating IP. A container is *confined* if it is
-/// on an isolated network or has egress rules.
-pub fn is_confined() -> String {
-    format!("meta mark {CONFINED_MARK:#x}")
-}
-
-/// Returns the chains for connections from confined containers (see [`is_confined`]) to published ports. Such
-/// a connection must not get the node's address as its source, because allow lists always admit nodes.
-/// Whichever node the container dials, the connection enters the mesh on this node, and is SNATed to
-/// [`confined_source`]. That translation exists only for IPv4, so IPv6 connections are refused.
-fn confined_chains(inputs: &FirewallInputs<'_>) -> String {
-    let is_confined = is_confined();
-    let source = confined_source(inputs.node_index);
-    let refusals: String = port_matches(inputs.ports)
-        .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
-        .collect();
-    format!(
-        "\tchain skep_confined_source {{
-\t\ttype nat hook postrouting priority srcnat - 3; policy accept;
-\t\t{is_confined} oifname \"{HOST_NAME}\" snat ip to {source}
-\t}}
-\tchain skep_confined_ipv6 {{
-\t\ttype filter hook forward priority filter - 1; policy accept;
-{refusals}\t}}
 "
     )
 }
@@ -322,12 +293,12 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
 {to_containers}\t\tgoto skep_hairpin
 \t}}
 \tchain skep_hairpin_in {{
-\t\ttype nat hook prerouting priority dstnat - 3; policy accept;
+\t\t{DNAT_HAIRPIN}
 {from_aliases}\t\tip daddr {public} iifgroup {ENDPOINT_GROUP} goto skep_hairpin
 \t\tip daddr {public} meta iifkind \"bridge\" iif != {open_bridges} goto skep_hairpin_bridges
 \t}}
 \tchain skep_hairpin_out {{
-\t\ttype nat hook output priority -103; policy accept;
+\t\t{OUTPUT_DNAT_HAIRPIN}
 \t\tip daddr {public} goto skep_hairpin
 \t}}
 "

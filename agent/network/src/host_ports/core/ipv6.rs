@@ -9,6 +9,7 @@ use std::net::Ipv6Addr;
 use skep_ebpf_loader::Tables;
 
 use crate::core::endpoint::{ConnectedEndpoint, Endpoints};
+use crate::core::netfilter::DNAT_PORTS;
 use crate::core::nft_syntax::sorted_set;
 use crate::core::ports::{Port, PortRecord, protocol_name};
 
@@ -81,7 +82,7 @@ pub fn chain(forwards: &[Ipv6Forward], tables: &Tables) -> String {
     let rules: String = forwards.iter().map(rule).collect();
     format!(
         "\tchain skep_ipv6_clients {{
-\t\ttype nat hook prerouting priority dstnat; policy accept;
+\t\t{DNAT_PORTS}
 \t\tiif != {uplinks} accept
 \t\tip6 saddr fe80::/10 accept
 \t\tip6 daddr fe80::/10 accept

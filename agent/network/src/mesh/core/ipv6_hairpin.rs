@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use skep_ebpf_loader::{MESH_ADDRESS_V6, Protocol, Tables, published};
 
+use crate::core::netfilter::{DNAT_PORTS, SNAT_INBOUND};
 use crate::core::nft_syntax::{port_set, sorted_set};
 use crate::core::ports::{Port, protocol_name};
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
@@ -47,11 +48,11 @@ pub fn chains(ports: &BTreeSet<Port>, tables: &Tables) -> String {
     }
     format!(
         "\tchain skep_mesh_ipv6 {{
-\t\ttype nat hook prerouting priority dstnat; policy accept;
+\t\t{DNAT_PORTS}
 \t\tiifgroup != {ENDPOINT_GROUP} accept
 {rules}\t}}
 \tchain skep_mesh_ipv6_source {{
-\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\t{SNAT_INBOUND}
 \t\toifname \"{HOST_NAME}\" ip6 daddr {MESH_ADDRESS_V6} snat ip6 to ct original ip6 daddr
 \t}}
 "

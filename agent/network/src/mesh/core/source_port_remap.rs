@@ -11,20 +11,18 @@
 
 use std::collections::BTreeSet;
 
-use skep_ebpf_loader::{Protocol, PublishedEntry, SOURCE_PORT_MARK, Tables, published};
+use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
 
+use crate::core::netfilter::{SNAT_SOURCE_PORTS, SOURCE_PORT_ZONE};
 use crate::core::nft_syntax::{nft_set, port_set, sorted_set};
 use crate::core::ports::protocol_name;
 use crate::links::core::interfaces::ENDPOINT_GROUP;
 
 /// The lowest port that a process can bind without privileges.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
-/// The conntrack zone of marked datagrams. The kernel translates only a flow's first packet, but a
-/// task can gain or lose the published port later. With their own zone, marked datagrams are a separate flow.
-const SOURCE_PORT_ZONE: u16 = 0x7370;
 
-/// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is
-/// published.
+/// Returns the nft set and chains that move outgoing connections off published ports. If no port is
+/// published, returns only an empty `skep_check_snat_port`, which the firewall runs after every SNAT.
 ///
 /// Connections from Docker's bridges and from overlay networks are always masqueraded. Connections from other
 /// interfaces, such as a VPN, may or may not be masqueraded, so the rules detect it at run time. If a
@@ -59,17 +57,17 @@ pub fn chains(tables: &Tables) -> String {
         remap += &remap_chain(name, first, last);
     }
     if dispatch.is_empty() || uplinks.is_empty() {
-        return String::new();
+        return "\tchain skep_check_snat_port {\n\t}\n".to_string();
     }
     let uplinks = nft_set(uplinks);
-    let is_marked = format!("meta mark {SOURCE_PORT_MARK:#x}");
-    let marked = marked_chains(tables, &is_marked);
+    let is_marked = format!("ct original zone {SOURCE_PORT_ZONE}");
+    let marked = marked_chain(tables);
     format!(
         "\tset skep_masqueraded {{
 \t\ttype iface_index . nf_proto; flags dynamic; size 4096;
 \t}}
 {remap}{marked}\tchain skep_source_ports {{
-\t\ttype nat hook postrouting priority srcnat - 1; policy accept;
+\t\t{SNAT_SOURCE_PORTS}
 \t\toif != {uplinks} accept
 \t\t{is_marked} goto skep_own_source_port
 {dispatch}\t}}
@@ -77,22 +75,16 @@ pub fn chains(tables: &Tables) -> String {
 \t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
 \t}}
 \tchain skep_check_snat_port {{
+\t\toif != {uplinks} accept
 \t\t{is_marked} accept
 {check}\t}}
-\tchain skep_source_check {{
-\t\ttype filter hook postrouting priority srcnat + 1; policy accept;
-\t\tct status & (snat | confirmed) == snat oif {uplinks} goto skep_check_snat_port
-\t}}
 "
     )
 }
 
-/// Returns the chains that give a marked datagram its published port. The rules can lag behind the eBPF maps.
+/// Returns the chain that gives a marked datagram its published port. The rules can lag behind the eBPF maps.
 /// A datagram without a rule is dropped, because its flow would otherwise keep a wrong port.
-///
-/// A reply to a client of a host port has the mark too, and loses it here. Otherwise it would not match the
-/// routing rules for its connection's mark, such as those of a migration.
-fn marked_chains(tables: &Tables, is_marked: &str) -> String {
+fn marked_chain(tables: &Tables) -> String {
     let mut rules = String::new();
     for entry in &tables.source_ports {
         let endpoints = tables.endpoints.iter();
@@ -113,22 +105,7 @@ fn marked_chains(tables: &Tables, is_marked: &str) -> String {
             rules += &format!("\t\t{source} meta l4proto udp masquerade to : udp sport map {ports}\n");
         }
     }
-    let zones = match rules.is_empty() {
-        true => String::new(),
-        false => format!(
-            "\tchain skep_source_port_zone {{
-\t\ttype filter hook prerouting priority raw; policy accept;
-\t\t{is_marked} ct original zone set {SOURCE_PORT_ZONE}
-\t}}
-\tchain skep_source_port_reply {{
-\t\t# Runs after conntrack, and before the rules that set marks.
-\t\ttype filter hook prerouting priority mangle - 1; policy accept;
-\t\t{is_marked} ct direction reply meta mark set 0
-\t}}
-"
-        ),
-    };
-    format!("{zones}\tchain skep_own_source_port {{\n{rules}\t\tcounter drop\n\t}}\n")
+    format!("\tchain skep_own_source_port {{\n{rules}\t\tcounter drop\n\t}}\n")
 }
 
 /// Returns the chain that gives a connection a free source port in place of a published one. The chain also
@@ -192,6 +169,9 @@ mod tests {
 
     #[test]
     fn nothing_published_leaves_no_rule() {
-        assert_eq!(chains(&Tables::default()), "");
+        assert_eq!(
+            chains(&Tables::default()),
+            "\tchain skep_check_snat_port {\n\t}\n"
+        );
     }
 }

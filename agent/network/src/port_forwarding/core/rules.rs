@@ -17,6 +17,7 @@ use skep_host::core::address::Interface;
 use skep_host::core::iptables::is_docker_bridge;
 
 use crate::core::constants::RESOLVER;
+use crate::core::netfilter::{self, Hook};
 use crate::core::nft_syntax::{delete_table, nft_set, port_set};
 use crate::links::core::interfaces::NAME_PREFIX;
 use crate::port_forwarding::core::host::{
@@ -88,12 +89,8 @@ fn chain(name: &str, rules: impl IntoIterator<Item = String>) -> String {
     format!("\tchain skep_{name} {{\n{rules}\t}}\n")
 }
 
-/// Formats a base chain. `hook` is its type, hook and priority.
-fn base_chain(name: &str, hook: &str, rules: impl IntoIterator<Item = String>) -> String {
-    chain(
-        name,
-        [format!("type {hook}; policy accept;")].into_iter().chain(rules),
-    )
+fn base_chain(name: &str, hook: Hook, rules: impl IntoIterator<Item = String>) -> String {
+    chain(name, [hook.to_string()].into_iter().chain(rules))
 }
 
 fn add_mark(bits: u32) -> String {
@@ -168,7 +165,7 @@ fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: 
     let marks = [MARK_MASQUERADED].into_iter().chain(host.transparent_mark());
     let tests = marks.map(|mark| format!("meta mark {mark:#x} ct mark set meta mark"));
     let rules = tests.chain(["fib daddr type local goto skep_ports".to_string()]);
-    text + &base_chain("output", "nat hook output priority -110", rules)
+    text + &base_chain("output", netfilter::OUTPUT_DNAT_FIRST, rules)
 }
 
 /// Returns the rules that forward one port. All connections of one client go to the same host, so that
@@ -228,16 +225,12 @@ fn inbound_chains(host: &HostTable) -> String {
         reject(&format!("ip saddr {TEST_CLIENT} ip ttl 255")),
     ];
     [
-        base_chain("prerouting", "nat hook prerouting priority dstnat - 10", first),
+        base_chain("prerouting", netfilter::DNAT_MIGRATION, first),
         chain("replies", replies),
-        base_chain(
-            "output_replies",
-            "route hook output priority mangle",
-            [reply.clone()],
-        ),
+        base_chain("output_replies", netfilter::OUTPUT_REROUTE, [reply.clone()]),
         base_chain(
             "after_dnat",
-            "filter hook prerouting priority dstnat + 10",
+            netfilter::PREROUTING_MIGRATION_REPLIES,
             rejects.into_iter().chain([reply]),
         ),
     ]
@@ -266,12 +259,8 @@ fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
         sources.push(format!("{} snat to ip saddr", has(transparent)));
         tags.push(tag(transparent, number));
     }
-    base_chain("snat", "nat hook postrouting priority srcnat - 10", sources)
-        + &base_chain(
-            "set_ttl_dscp",
-            "filter hook postrouting priority srcnat + 10",
-            tags,
-        )
+    base_chain("snat", netfilter::SNAT_MIGRATION, sources)
+        + &base_chain("set_ttl_dscp", netfilter::POSTROUTING_MIGRATION, tags)
 }
 
 /// Returns the chains that let this host's processes reach forwarded ports on 127.0.0.1. These packets carry
@@ -288,19 +277,15 @@ fn loopback_chains(local_address: Ipv4Addr, forwards: &[&PortForward<'_>]) -> St
     let later = out(&format!("ct direction original {is_sent}"));
     let reply = format!("ct direction reply {is_sent} ct original ip saddr {LOOPBACK} ip daddr set");
     [
-        base_chain(
-            "loopback_out",
-            "filter hook output priority mangle",
-            first.chain([later]),
-        ),
+        base_chain("loopback_out", netfilter::OUTPUT_MANGLE, first.chain([later])),
         base_chain(
             "loopback_reply",
-            "filter hook prerouting priority dstnat + 11",
+            netfilter::PREROUTING_MIGRATION_LOOPBACK,
             [format!("{reply} {local_address}")],
         ),
         base_chain(
             "loopback_in",
-            "filter hook input priority 110",
+            netfilter::INPUT_AFTER_NAT,
             [format!("{reply} ct original ip saddr")],
         ),
     ]
@@ -334,7 +319,7 @@ fn udp_zones(forwards: &[&PortForward<'_>]) -> String {
     // conntrack zone in the output chain.
     base_chain(
         "zones",
-        "filter hook prerouting priority raw",
+        netfilter::PREROUTING_RAW,
         [format!("iif != \"lo\" {rule}")],
-    ) + &base_chain("own_zones", "filter hook output priority raw", [rule])
+    ) + &base_chain("own_zones", netfilter::OUTPUT_RAW, [rule])
 }

@@ -19,7 +19,6 @@ fn ports_become_rules_for_bridged_containers() {
         }
     }
     assert!(script.contains("snat ip to 192.0.2.1"));
-    assert!(script.contains("snat ip to 198.18.0.1"));
 }
 
 #[test]
