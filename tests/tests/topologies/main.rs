@@ -4,6 +4,7 @@
 mod checks;
 mod direct_paths;
 mod dual_stack;
+mod firewalls;
 mod fixture;
 mod hostile_segment;
 mod ipv6_only;
@@ -25,6 +26,7 @@ const TESTS: &[Test<()>] = &[
     slow("vpn", |()| checks::run(&table::VPN)),
     slow("bridge", |()| checks::run(&table::BRIDGE)),
     slow("macvlan", |()| checks::run(&table::MACVLAN)),
+    slow("host_firewalls", |()| firewalls::run()),
     slow("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),
     slow("ipv6_only", |()| checks::run(&table::IPV6_ONLY)),
     slow("one_host_on_loopback", |()| loopback::one_host_on_loopback()),

@@ -13,7 +13,7 @@ use crate::step;
 const POLICY_PATH: &str = "/usr/sbin/policy-rc.d";
 /// Packages that would start a daemon at each boot. Each entry has the package, a program that shows that it
 /// is already installed, and its units.
-const DAEMONS: [(&str, &str, &[&str]); 8] = [
+const DAEMONS: [(&str, &str, &[&str]); 9] = [
     (
         "docker.io",
         "dockerd",
@@ -21,6 +21,7 @@ const DAEMONS: [(&str, &str, &[&str]); 8] = [
     ),
     ("bind9", "named", &["named.service"]),
     ("bird2", "bird", &["bird.service"]),
+    ("firewalld", "firewalld", &["firewalld.service"]),
     ("haproxy", "haproxy", &["haproxy.service"]),
     ("nginx", "nginx", &["nginx.service"]),
     ("caddy", "caddy", &["caddy.service"]),

@@ -305,6 +305,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
+        name: "ufw and firewalld",
+        reason: "filter the packets of test nodes; they stay off on this machine",
+        source: Source::Packages(&["ufw", "firewalld"]),
+        is_installed: || in_path("ufw") && in_path("firewalld"),
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
         name: "BIRD",
         reason: "exports the agent's anycast routes by BGP",
         source: Source::Packages(&["bird2"]),

@@ -119,7 +119,7 @@ const BANNED: &[(Probe, Outcome)] = &[
 ];
 
 pub const ROWS: &[Row] = &[
-    // This row comes first, because the agent keeps using the chain once it has found a rule there.
+    // This row comes first, because the agent keeps using the firewall for minutes after the last rule.
     Row {
         name: "DOCKER-USER has a rule that iptables cannot list",
         apply: "nft add rule ip filter DOCKER-USER ct state new ip saddr 203.0.113.1 drop",
@@ -443,6 +443,32 @@ pub const ROWS: &[Row] = &[
                 }'",
         undo: "nft delete table ip crowdsec",
         agent_options: &["--fast-path", "true"],
+        expected: BANNED,
+        ..ROW
+    },
+    Row {
+        name: "an nftables chain jumps to a drop by source, and output is closed but for the loopback",
+        apply: "nft 'table inet mine {
+                    set bad { type ipv4_addr; elements = { 203.0.113.1 }; }
+                    chain logdrop { counter drop; }
+                    chain forward { type filter hook forward priority 0; ip saddr @bad jump logdrop; }
+                    chain output {
+                        type filter hook output priority 0; policy drop
+                        oif lo accept; ip daddr 192.168.50.2 accept; meta nfproto ipv6 accept
+                    }
+                }'",
+        undo: "nft delete table inet mine",
+        agent_options: &["--mesh-firewall", "auto"],
+        expected: BANNED,
+        ..ROW
+    },
+    Row {
+        name: "a verdict map bans a client in a late nftables chain",
+        apply: "nft 'table inet mine {
+                    chain forward { type filter hook forward priority 500; ip saddr vmap { 203.0.113.1 : drop }; }
+                }'",
+        undo: "nft delete table inet mine",
+        agent_options: &["--mesh-firewall", "auto"],
         expected: BANNED,
         ..ROW
     },

@@ -16,10 +16,10 @@ const DOCKER: &str = "$IPT -N DOCKER-USER; $IPT -N DOCKER-FORWARD; $IPT -N other
     $IPT -t raw -A PREROUTING -d 127.0.0.1 ! -i lo -p tcp --dport 8080 -j DROP
     $IPT -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE";
 
-/// Runs the script in a new network namespace, and searches its firewall.
+/// Runs the script in new network and mount namespaces, and searches its firewall.
 fn search_after(script: &str) -> Search {
     let search_inside = || {
-        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
         let output = Command::new("sh").args(["-ec", script]).output().unwrap();
         assert!(output.status.success(), "{script}: {output:?}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -150,4 +150,23 @@ fn dockers_nftables_backend_must_accept_the_detour() {
     };
     assert_eq!(search_after(&script("drop")), Search::ClosedByDocker);
     expect(&script("accept"), "FORWARD");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn rules_that_cannot_be_listed_count() {
+    for (replacement, program) in [
+        ("false", "nft"),
+        ("true", "nft"),
+        ("false", "iptables-legacy-save"),
+    ] {
+        let found = search_after(&format!(
+            "iptables-legacy -S; mount --make-rprivate /
+            mount --bind /bin/{replacement} $(command -v {program})"
+        ));
+        assert!(
+            matches!(&found, Search::Rules(text) if text.starts_with("cannot list")),
+            "{program}: {found:?}"
+        );
+    }
 }
