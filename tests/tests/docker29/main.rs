@@ -2,6 +2,7 @@
 //! checks what changed in that version. Each test can run alone.
 
 mod api;
+mod firewall;
 mod fixture;
 #[path = "../swarm/task_netfilter.rs"]
 mod task_netfilter;
@@ -25,5 +26,8 @@ fn main() -> ExitCode {
             }
         };
     }
-    suite::run(fixture::build, &[traffic::TESTS, api::TESTS].concat())
+    suite::run(
+        fixture::build,
+        &[traffic::TESTS, api::TESTS, firewall::TESTS].concat(),
+    )
 }
