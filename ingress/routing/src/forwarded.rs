@@ -1,7 +1,7 @@
 //! Reads and extends the `X-Forwarded-*` headers that middlewares use.
 //! `ingress/gateway/src/core/forwarding_headers.rs` first removes those of untrusted clients.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -15,10 +15,16 @@ pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-pro
 pub fn forwarded_hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
     let lines = headers.get_all(FORWARDED_FOR).into_iter().rev();
     let hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
-    hops.map(|hop| {
-        let address: IpAddr = String::from_utf8_lossy(hop).trim().parse().ok()?;
-        Some(address.to_canonical())
-    })
+    hops.map(|hop| parse_hop(String::from_utf8_lossy(hop).trim()))
+}
+
+/// Parses an address. Some proxies, such as Azure's Application Gateway, add the client's port, or put an IPv6
+/// address in brackets.
+fn parse_hop(text: &str) -> Option<IpAddr> {
+    let bracketed = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let address = bracketed.unwrap_or(text).parse::<IpAddr>();
+    let address = address.or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip()));
+    Some(address.ok()?.to_canonical())
 }
 
 /// Returns the value of `X-Forwarded-For` with `peer` appended.

@@ -47,6 +47,9 @@ async fn a_banned_client_is_refused_whatever_it_claims() {
     for claim in [
         "203.0.113.7",
         "192.0.2.9, 203.0.113.7",
+        "203.0.113.7:50123",
+        "[::ffff:203.0.113.7]",
+        "[::ffff:203.0.113.7]:50123",
         "\u{e9}, 203.0.113.7",
         "192.0.2.9\r\nX-Forwarded-For: 203.0.113.7",
     ] {
@@ -60,7 +63,7 @@ async fn a_banned_client_is_refused_whatever_it_claims() {
     fixture.stop().await;
     assert_eq!(
         fixture.counted().await["deny-list@internal"].responses,
-        [0, 0, 0, 5, 0]
+        [0, 0, 0, 8, 0]
     );
 }
 
