@@ -144,13 +144,12 @@ pub fn local_workload(spec: &ServiceSpec) -> WorkloadAssignment {
 }
 
 /// A plain container's identity for network policy. The container has no rules, but rules can name it.
+///
+/// Only the container's name counts. Its host name and aliases do not, even while the name is still unknown.
 pub fn container_workload(attachment: &Attachment) -> WorkloadAssignment {
+    let name = attachment.names.first().filter(|name| !name.is_empty());
     WorkloadAssignment {
-        name: attachment
-            .known_names()
-            .next()
-            .cloned()
-            .unwrap_or_else(|| attachment.id.to_string()),
+        name: name.cloned().unwrap_or_else(|| attachment.id.to_string()),
         is_container: true,
         ..WorkloadAssignment::default()
     }

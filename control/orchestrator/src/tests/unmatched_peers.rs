@@ -48,3 +48,17 @@ fn a_peer_is_reported_until_it_exists() {
     assert_eq!(try_apply(&mut world, create(in_shop("shop_web"))), Ok(()));
     assert_eq!(listed(&world), ["", "stack/blog"]);
 }
+
+#[test]
+fn a_host_name_is_not_the_name_of_a_container() {
+    let identity = |names: [&str; 2]| {
+        let attachment = Attachment {
+            id: "attachment".into(),
+            names: names.map(String::from).into(),
+            ..Default::default()
+        };
+        policy::container_workload(&attachment).name
+    };
+    assert_eq!(identity(["backup", "box"]), "backup");
+    assert_eq!(identity(["", "backup"]), "attachment");
+}
