@@ -2,7 +2,7 @@
 //! there would let a service with egress rules open any address for itself.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use ipnet::{IpNet, Ipv4Net};
@@ -11,7 +11,7 @@ use skep_ebpf_loader::{MESH_ADDRESS_V6, PLACEHOLDERS, PLACEHOLDERS_PREFIX};
 use skep_model::{Assignments, PortConfig, PublishMode, address_ports};
 
 use crate::bridges::core::gwbridge::first_alias;
-use crate::core::constants::{DNS_PORT, MESH_ADDRESS};
+use crate::core::constants::{DNS_PORT, MESH_ADDRESS, STUB_RESOLVER};
 use crate::core::ports::ports_in_mode;
 
 /// Sets [`skep_dns::Client::own_addresses`] for the clients with egress rules, and removes their name servers
@@ -39,6 +39,19 @@ pub fn exclude(table: &mut Table, assignments: &Assignments, local: &[IpAddr], g
         let mut servers = std::mem::take(&mut client.name_servers);
         servers.retain(|server| !client.is_reached_at(server.ip()));
         client.name_servers = servers;
+    }
+}
+
+/// Adds the stub of systemd-resolved to the own addresses of each client to which the stub forwards. Call this
+/// after [`exclude`].
+pub fn exclude_stub(table: &mut Table, stub_upstreams: &[SocketAddr]) {
+    for client in table.clients.values_mut() {
+        if stub_upstreams
+            .iter()
+            .any(|server| client.is_reached_at(server.ip()))
+        {
+            client.own_addresses.push(single(STUB_RESOLVER.into()));
+        }
     }
 }
 
@@ -86,7 +99,6 @@ fn range(subnet: IpNet) -> RangeInclusive<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
     use std::sync::Arc;
 
     use skep_dns::Client;
@@ -128,5 +140,22 @@ mod tests {
         };
         assert_eq!(remaining(53), [servers[2]]);
         assert_eq!(remaining(80), [servers[0], servers[2]]);
+    }
+
+    #[test]
+    fn the_stub_is_skipped_only_if_it_forwards_to_the_service() {
+        let (address, node) = (IpAddr::from([10, 0, 1, 5]), IpAddr::from([192, 0, 2, 1]));
+        let is_skipped = |upstream: IpAddr| {
+            let client = Client {
+                own_addresses: vec![single(node)],
+                ..Client::default()
+            };
+            let mut table = Table::default();
+            table.clients.insert(address, client);
+            exclude_stub(&mut table, &[SocketAddr::new(upstream, DNS_PORT)]);
+            table.clients[&address].is_reached_at(STUB_RESOLVER.into())
+        };
+        assert!(is_skipped(node));
+        assert!(!is_skipped(IpAddr::from([203, 0, 113, 53])));
     }
 }

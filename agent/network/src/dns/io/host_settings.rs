@@ -1,5 +1,5 @@
-//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json`,
-//! `/etc/resolv.conf` or systemd-resolved. `core/resolv_conf.rs` handles the resolv.conf of containers.
+//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json` or
+//! `/etc/resolv.conf`. `core/resolv_conf.rs` handles the resolv.conf of containers.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,15 +9,16 @@ use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_dns::core::resolv_conf::parse_nameservers;
 use skep_model::DnsConfig;
 
-use crate::core::constants::{DNS_PORT, STUB_RESOLVER};
+use crate::core::constants::DNS_PORT;
 use crate::dns::core::resolv_conf;
 
 const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// If [`RESOLV_CONF`] lists only [`STUB_RESOLVER`], Skep reads this file instead, as Docker does.
+/// The servers to which systemd-resolved forwards.
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 
-/// The node's name servers, in order. Empty if there is no file.
+/// The node's name servers, in order. Empty if there is no file. The stub of systemd-resolved stays, as in
+/// Swarm, because only the stub knows which server has the names of a VPN.
 ///
 /// # Errors
 /// When a file exists but cannot be read.
@@ -30,14 +31,15 @@ pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
     if !configured.is_empty() {
         return Ok(configured);
     }
-    let servers = read_servers(RESOLV_CONF)?;
-    if matches!(servers[..], [only] if only.ip() == STUB_RESOLVER) {
-        let systemd_servers = read_servers(SYSTEMD_PATH)?;
-        if !systemd_servers.is_empty() {
-            return Ok(systemd_servers);
-        }
-    }
-    Ok(servers)
+    read_servers(RESOLV_CONF)
+}
+
+/// The name servers behind the stub of systemd-resolved. Empty if the node does not run it.
+///
+/// # Errors
+/// When the file exists but cannot be read.
+pub fn stub_upstreams() -> Result<Vec<SocketAddr>, FileError> {
+    read_servers(SYSTEMD_PATH)
 }
 
 /// Reads the default DNS settings of containers. See [`resolv_conf::defaults`].

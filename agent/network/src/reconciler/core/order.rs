@@ -48,6 +48,8 @@ pub enum Input {
     DsrAllowed,
 
     // Values that steps write.
+    /// The name servers behind the stub of systemd-resolved.
+    StubUpstreams,
     /// The host's interfaces and routes. Every reading counts as a change: an equal reading may mean that a
     /// repair was undone.
     Snapshot,
@@ -123,7 +125,8 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::EndedTasks, "the list of ended tasks")
         .reads(&[EndedTasks]),
     step(Step::NameServers, "the node's name servers")
-        .reads(&[Timer, Request]),
+        .reads(&[Timer, Request])
+        .writes(&[StubUpstreams]),
     step(Step::Interfaces, "the list of interfaces")
         .reads(&[Timer, Request, LinkEvent, DriverEvent])
         .writes(&[Snapshot, DriverEndpoints, BridgeOwners]),
@@ -193,7 +196,7 @@ pub const STEPS: &[StepSpec] = &[
     // `Dns`, `Gateway` and `Zones` come after `Maps`, so that a new address works when clients learn it. They
     // do not need `Maps`, because they must still stop handing out the addresses that are gone.
     step(Step::Dns, "the containers' DNS")
-        .reads(&[Assignments, Health, Endpoints, Gwbridge, Uplinks]),
+        .reads(&[Assignments, Health, Endpoints, Gwbridge, Uplinks, StubUpstreams]),
     step(Step::Gateway, "the gateway's configuration")
         .reads(&[Assignments, Health, Endpoints, Bans, Gwbridge, Uplinks]),
     // A node must not compete for a floating IP that it cannot serve.

@@ -38,7 +38,7 @@ impl NetworkReconciler {
     pub(super) async fn run_step(&mut self, run: &mut StepRun) -> StepResult {
         match run.spec.step {
             Step::EndedTasks => self.ended_tasks(run),
-            Step::NameServers => self.name_servers()?,
+            Step::NameServers => self.name_servers(run)?,
             Step::Interfaces => self.interfaces(run).await?,
             Step::Links => self.links(run).await?,
             Step::Programs => self.programs(run)?,
@@ -80,8 +80,9 @@ impl NetworkReconciler {
     }
 
     /// Reads the node's name servers again, because DHCP or a VPN may change them.
-    fn name_servers(&mut self) -> StepResult {
+    fn name_servers(&mut self, run: &mut StepRun) -> StepResult {
         publish(&self.sinks.name_servers, host_settings::upstreams()?);
+        run.write(&mut self.values.stub_upstreams, host_settings::stub_upstreams()?);
         Ok(())
     }
 
@@ -335,6 +336,7 @@ impl NetworkReconciler {
         let local = &self.values.uplinks.read(run).other_addresses;
         let gwbridge = self.values.gwbridge.read(run).as_ref().map(|entry| entry.address);
         own_addresses::exclude(&mut table, backends.assignments, local, gwbridge);
+        own_addresses::exclude_stub(&mut table, self.values.stub_upstreams.read(run));
         let sink = &self.sinks.dns;
         match stale {
             None => drop(sink.send_replace(Arc::new(table))),

@@ -1,7 +1,7 @@
 //! The values that steps read and write. [`Input`] describes each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use skep_ebpf_loader::{GwbridgeEntry, Tables};
@@ -32,6 +32,7 @@ pub struct Values {
     pub tunnel_addresses: Value<Arc<BTreeMap<u32, Vec<Ipv4Addr>>>>,
     pub docker_user: Value<DockerUser>,
     pub is_dsr_allowed: Value<bool>,
+    pub stub_upstreams: Value<Vec<SocketAddr>>,
     pub snapshot: Value<Snapshot>,
     pub driver_endpoints: Value<Arc<Endpoints>>,
     pub bridge_owners: Value<Bridges>,
@@ -63,6 +64,7 @@ impl Values {
             tunnel_addresses: empty(Input::TunnelAddresses),
             docker_user: Value::new(Input::DockerUser, docker_user),
             is_dsr_allowed: empty(Input::DsrAllowed),
+            stub_upstreams: empty(Input::StubUpstreams),
             snapshot: Value::new(Input::Snapshot, snapshot),
             driver_endpoints: empty(Input::DriverEndpoints),
             bridge_owners: empty(Input::BridgeOwners),
