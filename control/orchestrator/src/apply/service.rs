@@ -206,8 +206,18 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> 
     let tasks: Vec<TaskId> = state.tasks.by(By::Service, &c.id).map(|t| t.id.clone()).collect();
     for id in tasks {
         task_teardown::raise_desired_state(state, at, &id, TaskState::Remove);
+        copy_labels(state, &id, &service.spec.labels);
     }
     Ok(Applied::default())
+}
+
+/// Gives a task the last labels of its removed service. Their rules apply until the task has stopped.
+fn copy_labels(state: &mut ClusterState, id: &TaskId, labels: &Labels) {
+    if let Some(task) = state.tasks.get(id).filter(|task| task.service.labels != *labels) {
+        let mut task = Task::clone(task);
+        task.service.labels.clone_from(labels);
+        state.tasks.insert(id.clone(), Arc::new(task));
+    }
 }
 
 /// Saves the spec of a removed gateway, which holds its settings, middlewares and allow list. Without the

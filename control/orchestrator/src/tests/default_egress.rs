@@ -102,6 +102,19 @@ fn the_default_applies_to_services_without_own_rules() {
 }
 
 #[test]
+fn the_tasks_of_a_removed_service_keep_its_last_rules() {
+    let mut world = world();
+    let first = with_rules(on_overlay("web"), "old.example.com");
+    assert_eq!(try_apply(&mut world, create(first)), Ok(()));
+    world.settle();
+    let last = update(&world, with_rules(on_overlay("web"), "new.example.com"));
+    assert_eq!(try_apply(&mut world, last), Ok(()));
+    world.apply(Change::RemoveService(RemoveService { id: "web".into() }));
+    let labels = &task(&world, "web").service.labels;
+    assert_eq!(egress_rules_of(labels), Some("new.example.com"));
+}
+
+#[test]
 fn an_enforced_default_has_no_silent_exceptions() {
     let mut vpn = on_overlay("odd");
     vpn.task.container.capability_add.push("CAP_NET_ADMIN".into());

@@ -24,10 +24,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_dns::{Client, ContainerResolver, Egress, OwnNames, StartingTask, Table, Zone};
+use skep_dns::{Client, ContainerResolver, OwnNames, StartingTask, Table, Zone};
 use skep_model::{
     Address, Assignments, DnsConfig, EndpointAssignment, NetworkAssignment, NetworkAttachment, NetworkId,
-    ServiceAssignment, ServiceId, TaskState, WorkloadAssignment, egress_rules_of,
+    ServiceAssignment, ServiceId, TaskState, WorkloadAssignment,
 };
 
 use self::entry::ips;
@@ -102,10 +102,7 @@ struct Container<'a> {
     /// queries, they would bypass the container's tunnel and firewall.
     has_net_admin: bool,
     service_id: &'a str,
-    workload: Option<&'a WorkloadAssignment>,
-    /// Whether the task was created with egress rules. This matters after the service is removed, when
-    /// `workload` is `None`: a task that had egress rules may then resolve no external name.
-    had_egress_rules: bool,
+    workload: Option<Cow<'a, WorkloadAssignment>>,
     /// The aliases of `--link`, by network id. See [`Client::links`].
     links: BTreeMap<String, BTreeMap<String, String>>,
     own_names: BTreeMap<String, OwnNames>,
@@ -130,9 +127,7 @@ impl<'a> TableBuilder<'a> {
                 dns: task.spec.container.dns.as_ref(),
                 standalone_servers: &[],
                 has_net_admin: task.routes_own_dns(),
-                workload: task.workload.as_ref(),
-                // A removed service has no rules any more, but its tasks must stay confined.
-                had_egress_rules: egress_rules_of(&task.service.labels).is_some(),
+                workload: Some(rules::workload_of(task)),
                 service_id: &task.service_id,
                 links: compose::links(task),
                 own_names: compose::own_names(assignments, task),
@@ -156,9 +151,8 @@ impl<'a> TableBuilder<'a> {
             let endpoint = assignments
                 .endpoints
                 .get(&format!("{}/{}", attachment.network.network_id, attachment.id));
-            container.workload = container
-                .workload
-                .or(endpoint.and_then(|endpoint| endpoint.workload.as_ref()));
+            let workload = endpoint.and_then(|endpoint| endpoint.workload.as_ref());
+            container.workload = container.workload.take().or(workload.map(Cow::Borrowed));
             let links = attachment
                 .links
                 .iter()
@@ -252,10 +246,8 @@ impl<'a> TableBuilder<'a> {
             if gateways.any(|gateway| gateway.service_id == container.service_id) {
                 networks.clear();
             }
-            let egress = match container.workload {
-                Some(workload) => rules::dns_egress(workload),
-                None => container.had_egress_rules.then(Egress::default),
-            };
+            let workload = container.workload.as_deref();
+            let egress = workload.and_then(rules::dns_egress);
             // A container with `NET_ADMIN` may run a VPN, so its queries are forwarded from inside its own
             // network namespace. This is not done if the container has egress rules, because those rules may
             // block the queries on their way from the container to the node's name servers.
@@ -268,7 +260,7 @@ impl<'a> TableBuilder<'a> {
                 name_servers,
                 own_addresses: Vec::new(),
                 bypass: bypass::of(&networks, own_servers).map(Arc::new),
-                identities: container.workload.map(rules::identities).unwrap_or_default(),
+                identities: workload.map(rules::identities).unwrap_or_default(),
                 egress: egress.map(Arc::new),
                 networks: networks
                     .iter()

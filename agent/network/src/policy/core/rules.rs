@@ -1,12 +1,13 @@
 //! Compiles network policy from the assignments into the tables of the data plane, and into the filters of
 //! the DNS server. `ebpf/programs/src/bin/datapath/policy_rules.rs` applies the result.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_dns::Egress;
 use skep_ebpf_loader::{MAX_PORT_RANGES, Policy, PortRange, RuleKey, Workload};
-use skep_model::policy::isolation;
+use skep_model::policy::{EGRESS_LABEL, audits, egress_rules_of, isolation};
 use skep_model::policy_rules::{Destination, Source, full_names};
 use skep_model::{
     Assignments, NetworkAssignment, NetworkId, NetworkIsolation, PublishMode, STACK_LABEL, TaskAssignment,
@@ -47,6 +48,21 @@ pub fn identities(workload: &WorkloadAssignment) -> [u64; 2] {
         "" => [service, service],
         stack => [service, stack_identity(stack)],
     }
+}
+
+/// Returns a task's workload for DNS. After its service was removed, the service's last labels apply.
+pub fn workload_of(task: &TaskAssignment) -> Cow<'_, WorkloadAssignment> {
+    let labels = &task.service.labels;
+    let last = || WorkloadAssignment {
+        name: task.service.name.clone(),
+        stack: labels.get(STACK_LABEL).cloned().unwrap_or_default(),
+        egress: egress_rules_of(labels).map(str::to_string),
+        audits_egress: audits(labels, EGRESS_LABEL),
+        ..WorkloadAssignment::default()
+    };
+    task.workload
+        .as_ref()
+        .map_or_else(|| Cow::Owned(last()), Cow::Borrowed)
 }
 
 /// An isolated network.

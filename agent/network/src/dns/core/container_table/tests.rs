@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use skep_dns::core::lookup::{LookupResult, QueryKind, TableQuery, lookup};
-use skep_model::{AttachmentAssignment, DnsConfig, TaskAssignment};
+use skep_model::{AttachmentAssignment, DnsConfig, EGRESS_LABEL, STACK_LABEL, TaskAssignment};
 
 use super::*;
 
@@ -116,6 +116,32 @@ fn app() -> Assignments {
         service("gone", "app", "", &[]),
         task("me", TaskState::Starting, vec![attached("app", "10.0.1.9/24")]),
     ])
+}
+
+#[test]
+fn a_task_of_a_removed_service_resolves_what_its_rules_allow() {
+    let workload = WorkloadAssignment {
+        name: "shop_web".into(),
+        stack: "shop".into(),
+        egress: Some("api.example.com".into()),
+        ..Default::default()
+    };
+    let client = |workload: Option<WorkloadAssignment>| {
+        let mut task = TaskAssignment {
+            networks: vec![attached("app", "10.0.1.9/24")],
+            workload,
+            ..Default::default()
+        };
+        task.service.name = "shop_web".into();
+        let labels = [(STACK_LABEL, "shop"), (EGRESS_LABEL, "api.example.com")];
+        task.service.labels = labels.map(|(key, value)| (key.into(), value.into())).into();
+        let assignments = Assignments::from_iter([network("app"), Assignments::single(task)]);
+        table(&assignments, &BTreeMap::new()).clients[&ip("10.0.1.9")].clone()
+    };
+    let (before, after) = (client(Some(workload)), client(None));
+    assert_eq!(after.identities, before.identities);
+    let egress = after.egress.unwrap();
+    assert!(egress.may_forward("api.example.com") && !egress.may_forward("other.example.com"));
 }
 
 /// Adds the Compose task `t` of a service to [`app`]. The task has the address 10.0.1.20, and 10.0.2.20 on
