@@ -2,6 +2,9 @@
 //! packets with foreign addresses and random ports. The TCP packets have no handshake, because a connection
 //! may change its path at any time. The receiver echoes each packet, which tests the other direction.
 //!
+//! A stateful firewall sees only a part of such a connection, and then takes its segments for invalid ones. It
+//! may still pass a lone ACK (`nf_conntrack_tcp_loose`), but not a lone FIN. So each round has both.
+//!
 //! The signature covers the addresses, the ports and the size, so a rewritten packet does not count.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,6 +23,7 @@ const TAG_OFFSET: usize = RECORD_OFFSET + 20;
 const TAG_LEN: usize = 32;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
+const TCP_FIN: u8 = 0x01;
 const TCP_ACK: u8 = 0x10;
 /// Addresses for documentation (RFC 5737, RFC 3849). They stand for clients, and for a missing subnet.
 const CLIENTS: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 128)), 25);
@@ -63,13 +67,18 @@ impl Round {
             port if port == vxlan_port => port ^ 1,
             port => port,
         };
-        let kinds = addresses.into_iter().flat_map(|pair| [(pair, TCP), (pair, UDP)]);
-        let packet = |(((source, destination), protocol), number)| TestPacket {
+        let kinds = [(TCP, TCP_ACK), (UDP, 0), (TCP, TCP_FIN | TCP_ACK)];
+        let kinds = addresses
+            .into_iter()
+            .flat_map(|pair| kinds.map(|kind| (pair, kind)));
+        let packet = |(((source, destination), (protocol, tcp_flags)), number)| TestPacket {
             destination_mac: peer.link.peer_mac,
             source_mac: peer.link.own_mac,
-            source: SocketAddr::new(source, port(self.id as u16)),
+            // The FIN has another port, so that the ACK does not open a connection for it.
+            source: SocketAddr::new(source, port(self.id as u16 ^ u16::from(tcp_flags) << 8)),
             destination: SocketAddr::new(destination, port((self.id >> 16) as u16)),
             protocol,
+            tcp_flags,
             size: peer.link.mtu.min(u16::MAX.into()) as u16,
             round: self,
             number,
@@ -93,6 +102,7 @@ pub struct TestPacket {
     source: SocketAddr,
     destination: SocketAddr,
     protocol: u8,
+    tcp_flags: u8,
     /// The length of the IP packet, in bytes.
     size: u16,
     pub round: Round,
@@ -157,6 +167,7 @@ impl TestPacket {
             source: SocketAddr::new(source, u16::from_be_bytes(bytes_at(l4, 0)?)),
             destination: SocketAddr::new(destination, u16::from_be_bytes(bytes_at(l4, 2)?)),
             protocol,
+            tcp_flags: if protocol == TCP { *l4.get(13)? } else { 0 },
             size: ip.len().try_into().ok()?,
             round: Round {
                 sender: u32::from_be_bytes(bytes_at(record, 0)?),
@@ -193,7 +204,7 @@ impl TestPacket {
         if self.protocol == TCP {
             // The id fills the sequence and acknowledgement numbers.
             frame.extend(self.round.id.to_be_bytes());
-            frame.extend([0x50, TCP_ACK, 0xff, 0xff]);
+            frame.extend([0x50, self.tcp_flags, 0xff, 0xff]);
         } else {
             frame.extend(length.to_be_bytes());
         }

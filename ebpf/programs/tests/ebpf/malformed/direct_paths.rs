@@ -89,8 +89,8 @@ fn both_forms_match_the_reference() {
         }
     });
     assert!(sent.iter().all(|count| *count > 0), "{sent:?}");
-    // Few random requests are for a port with a local task.
-    for (counts, min) in received.into_iter().zip([ROUNDS / 4, ROUNDS / 500, ROUNDS / 5]) {
+    // Few random requests are for a port with a local task, and few replies are from a published port.
+    for (counts, min) in received.into_iter().zip([ROUNDS / 4, ROUNDS / 500, ROUNDS / 20]) {
         assert!(counts.iter().all(|count| *count > min), "{received:?}");
     }
 }

@@ -100,7 +100,7 @@ fn an_unreliable_path_stays_closed_and_is_seldom_tested() {
 fn only_a_path_with_traffic_and_without_an_obstacle_is_tested() {
     let mut node = Node::new(2);
     node.run(4, |packet| packet.round.receiver == 2);
-    assert_eq!(node.sent, 8);
+    assert_eq!(node.sent, 12);
     node.has_traffic = false;
     node.run(20, |_| true);
     node.sent = 0;
@@ -119,7 +119,7 @@ fn a_repeated_or_old_echo_completes_no_round() {
     node.run(3, |_| true);
     let old = node.paths.poll(&node.segment, node.now, || 1);
     let new = node.paths.poll(&node.segment, node.now, || 2);
-    for packet in [old[0], old[1], new[0], new[0]] {
+    for packet in [old[0], old[1], old[2], new[0], new[0], new[2]] {
         assert_eq!(node.paths.record_echo(&packet.echo(true), true, node.now), None);
     }
     assert!(
