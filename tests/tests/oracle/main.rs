@@ -17,6 +17,7 @@ mod local_volumes;
 mod normalize;
 mod random;
 mod resolver;
+mod round_trips;
 mod script;
 mod side;
 mod stacks;
@@ -228,6 +229,7 @@ fn main() -> ExitCode {
         gate("inside_containers", inside_containers),
         gate("the_lists_are_up_to_date", lists).after_all(),
         slow("external_dns", resolver::compare),
+        slow("round_trips", round_trips::compare),
         slow("fuzz", fuzz::run),
         slow("schemathesis", fuzz::schemathesis),
     ];

@@ -12,6 +12,8 @@ use crate::daemon::Addresses;
 
 /// The label that every task container has.
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
+/// The start of a MAC address that is derived from an IPv4 address.
+const DERIVED_MAC_PREFIX: &str = "02:42:";
 
 /// A network endpoint named in a create request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +72,10 @@ pub fn normalize_connect_keys(body: &mut Value) {
 }
 
 fn normalize_endpoint_keys(endpoint: &mut Value) {
-    normalize_keys(Some(endpoint), &["Aliases", "IPAMConfig", "Links"]);
+    normalize_keys(
+        Some(endpoint),
+        &["Aliases", "IPAMConfig", "Links", "MacAddress", "NetworkID"],
+    );
     normalize_keys(endpoint.get_mut("IPAMConfig"), &["IPv4Address", "IPv6Address"]);
 }
 
@@ -212,14 +217,23 @@ pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
         let mut endpoint = endpoints
             .remove(&attachment.request.network)
             .unwrap_or(Value::Null);
-        set_addresses(&mut endpoint, &attachment.addresses);
+        write_endpoint(&mut endpoint, &attachment.addresses);
         endpoints.insert(attachment.name.clone(), endpoint);
     }
 }
 
-/// Sets the static addresses of an endpoint.
-pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
-    let fixed = child_object(ensure_object(endpoint), "IPAMConfig");
+/// Prepares an endpoint on an overlay for the Engine, with these static addresses.
+///
+/// A tool may have copied the endpoint from `docker inspect`. Its `NetworkID` is then the swarm's, which the
+/// Engine does not know. Its MAC address belongs to the old container's address.
+pub fn write_endpoint(endpoint: &mut Value, addresses: &Addresses) {
+    let endpoint = ensure_object(endpoint);
+    endpoint.remove("NetworkID");
+    let mac = endpoint.get("MacAddress").and_then(Value::as_str);
+    if mac.is_some_and(|mac| mac.starts_with(DERIVED_MAC_PREFIX)) {
+        endpoint.remove("MacAddress");
+    }
+    let fixed = child_object(endpoint, "IPAMConfig");
     for (key, address) in [("IPv4Address", &addresses.v4), ("IPv6Address", &addresses.v6)] {
         if !address.is_empty() {
             fixed.insert(key.to_string(), Value::String(address.clone()));

@@ -69,7 +69,7 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     let Some(attachment) = granted? else {
         return Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?));
     };
-    container_request::set_addresses(&mut body["EndpointConfig"], &attachment.addresses);
+    container_request::write_endpoint(&mut body["EndpointConfig"], &attachment.addresses);
     call.path = format!("/networks/{}/connect", attachment.engine_id);
     let response = proxy_with_body(api, call, body.to_string().into_bytes()).await;
     finish_connect(api, response, &attachment, &container_id).await
