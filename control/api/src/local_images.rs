@@ -9,15 +9,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::body::Incoming;
-use hyper::header::HOST;
+use hyper::header::{CONTENT_LENGTH, HOST};
 use hyper::{Request, Response, StatusCode};
 use skep_manager::Manager;
 use skep_model::api::images::ImageStatus;
 use skep_model::{LocalImage, NodeId, Service, ServiceSpec};
-use skep_orchestrator::local_image::{self, LABEL};
-use tokio::time::timeout;
+use skep_orchestrator::local_image::{self, LABEL, PREFIX};
+use tokio::time::{sleep, timeout};
 
 use crate::Api;
 use crate::core::image_name::is_reference;
@@ -32,9 +33,13 @@ use crate::response::{
     ApiResult, bad_request, empty, empty_body, full_body, ok, unavailable, with_content_type,
 };
 
-/// The timeout for inspecting an image. It is short, because services with registry images must work even if
-/// the manager's Engine hangs.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the Engine may take to inspect an image while it responds to pings. It is slow after a build.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval and the timeout of those pings. They are short, because services with registry images must
+/// work even if the manager's Engine hangs.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a request waits for an inspection that can only add a warning.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a registry may take to say whether it has an image.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_COPIES: usize = 4;
@@ -134,8 +139,27 @@ async fn find_image(
 }
 
 async fn inspect(api: &Api, tag: &str) -> Result<Option<serde_json::Value>, ApiError> {
-    let inspected = timeout(INSPECT_TIMEOUT, ImageStore::from(&api.engine).inspect(tag)).await;
-    inspected.map_err(|_| unavailable("the Docker Engine of this node does not respond"))?
+    let store = ImageStore::from(&api.engine);
+    while_responding(store.inspect(tag), || async { api.engine.ping().await.is_ok() }).await?
+}
+
+/// Waits for `request` for at most [`INSPECT_TIMEOUT`], and only while `ping` succeeds.
+async fn while_responding<T, Ping: Future<Output = bool>>(
+    request: impl Future<Output = T>,
+    ping: impl Fn() -> Ping,
+) -> Result<T, ApiError> {
+    let failed_ping = async {
+        sleep(PING_INTERVAL).await;
+        while timeout(PING_INTERVAL, ping()).await == Ok(true) {
+            sleep(PING_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        response = request => Ok(response),
+        _ = timeout(INSPECT_TIMEOUT, failed_ping) => {
+            Err(unavailable("the Docker Engine of this node does not respond"))
+        }
+    }
 }
 
 /// Whether a registry has the spec's image. Returns `None` if the registry is unreachable, fails or limits
@@ -159,7 +183,7 @@ async fn is_in_registry(api: &Api, spec: &ServiceSpec) -> Option<bool> {
 async fn moved_tag_warning(api: &Api, spec: &ServiceSpec, image: &LocalImage) -> Option<String> {
     let tag = &spec.task.container.image;
     // Skip the warning if the image cannot be inspected, because scaling must work while the Engine is down.
-    let inspected = inspect(api, tag).await.ok()??;
+    let inspected = timeout(WARNING_TIMEOUT, inspect(api, tag)).await.ok()?.ok()??;
     (choose(tag, &inspected, &api.manager_id(), Some(image)) != *image).then(|| {
         let name = &spec.name;
         format!("{tag} was built again, but the service keeps its image. To deploy the new one: docker service update --force {name}")
@@ -277,26 +301,31 @@ pub async fn handle(api: &Api, method: &str, reference: &str, query: &Query, bod
     }
 }
 
-/// `POST /images/prune`. Keeps the local images, because no registry has them and a rollback may need them.
+/// `POST /images/prune`. Keeps the local images with all their tags, because no registry has them and a
+/// rollback may need them.
 pub async fn prune(api: &Arc<Api>, call: ApiRequest) -> ApiResult {
     let api = Arc::clone(api);
     // Prune in a separate async task, which continues if the client disconnects. The task must always finish,
     // because it removes the temporary containers that protect the images from pruning.
     let pruned = tokio::spawn(async move {
         let store = ImageStore::from(&api.engine);
-        let images = store.list().await?;
+        let tags = store.tags().await?;
         let mut holds = Vec::new();
         let result = async {
-            for (reference, _) in &images {
+            for (reference, _) in tags.iter().filter(|(tag, _)| tag.starts_with(PREFIX)) {
                 holds.extend(store.hold(reference).await?);
             }
-            let (parts, body) = proxy_with_body(&api, call, Vec::new()).await?.into_parts();
+            let (mut parts, body) = proxy_with_body(&api, call, Vec::new()).await?.into_parts();
             let body = read(body, "/images/prune").await?;
-            // Restore each image's reference tag (`skep.local/...`). Pruning keeps an image that is in use,
-            // but removes all of its tags except one.
-            for (reference, id) in &images {
-                store.tag(id, reference).await?;
+            // Pruning keeps an image that is in use, but removes all of its tags except one. A tag that exists
+            // must stay as it is, because a build may have moved it meanwhile.
+            for (tag, id) in &tags {
+                if store.inspect(tag).await?.is_none() {
+                    store.tag(id, tag).await?;
+                }
             }
+            let body = without_kept_tags(body, &tags);
+            parts.headers.remove(CONTENT_LENGTH);
             Ok::<_, ApiError>(Response::from_parts(parts, full_body(body)))
         };
         let mut result = result.await;
@@ -308,4 +337,38 @@ pub async fn prune(api: &Arc<Api>, call: ApiRequest) -> ApiResult {
     pruned
         .await
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+}
+
+/// Removes the restored tags from the Engine's report of a prune.
+fn without_kept_tags(body: Bytes, kept: &[(String, String)]) -> Bytes {
+    let mut report = serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default();
+    let Some(serde_json::Value::Array(deleted)) = report.get_mut("ImagesDeleted") else {
+        return body;
+    };
+    deleted.retain(|entry| kept.iter().all(|(tag, _)| entry["Untagged"] != *tag));
+    report.to_string().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_engine_is_awaited_and_a_hung_one_is_not() {
+        // The seconds until the response and until the Engine hangs, then the expected outcome.
+        for (response_s, hangs_s, expected) in [
+            (1, 0, (true, 1)),
+            (90, 999, (true, 90)),
+            (999, 999, (false, 120)),
+            (999, 0, (false, 10)),
+            (999, 32, (false, 40)),
+        ] {
+            let start = Instant::now();
+            let ping = || async move { start.elapsed().as_secs() < hangs_s || std::future::pending().await };
+            let result = while_responding(sleep(Duration::from_secs(response_s)), ping).await;
+            assert_eq!((result.is_ok(), start.elapsed().as_secs()), expected);
+        }
+    }
 }

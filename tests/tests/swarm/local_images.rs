@@ -41,18 +41,17 @@ const LOAD_DIRECTORIES: &str =
 
 /// Builds `local-web` on the first node.
 fn build(fixture: &Fixture, base: &str, version: &str) -> Result<()> {
+    build_tag(fixture, "local-web", base, version)
+}
+
+/// Builds an image with the label `local=web` on the first node. Its file `/version` holds `version`.
+pub fn build_tag(fixture: &Fixture, tag: &str, base: &str, version: &str) -> Result<()> {
     let directory = fixture.cluster.logs().join("local-web");
     fs::create_dir_all(&directory)?;
     let dockerfile = format!("FROM {base}\nCOPY version /\nLABEL local=web\nCMD [\"sleep\", \"1000\"]\n");
     fs::write(directory.join("Dockerfile"), dockerfile)?;
     fs::write(directory.join("version"), version)?;
-    let arguments = [
-        "build",
-        "--quiet",
-        "--tag",
-        "local-web",
-        &directory.to_string_lossy(),
-    ];
+    let arguments = ["build", "--quiet", "--tag", tag, &directory.to_string_lossy()];
     let mut build = fixture.node(1).docker_command(&arguments);
     command::run(build.env("DOCKER_BUILDKIT", "0"), DEFAULT_TIMEOUT)?
         .ok()

@@ -209,7 +209,8 @@ impl Engine {
         self.ping_headers.lock().clone()
     }
 
-    async fn ping(&self) -> Result<(), EngineError> {
+    /// Checks that the Engine responds. Has no timeout.
+    pub async fn ping(&self) -> Result<(), EngineError> {
         let request = Request::get("/_ping").header(HOST, "docker").body(empty_body());
         let request = request.map_err(|source| EngineError::Build {
             path: "/_ping".to_string(),

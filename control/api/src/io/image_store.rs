@@ -94,28 +94,32 @@ impl ImageStore {
         }
     }
 
-    /// Tags the image `id` as `reference`. Returns false if there is no such image.
-    pub(crate) async fn tag(&self, id: &str, reference: &str) -> Result<bool, ApiError> {
-        let (name, tag) = reference.split_once(':').unwrap_or_default();
+    /// Gives the image `id` the name `NAME:TAG`. Returns false if there is no such image.
+    pub(crate) async fn tag(&self, id: &str, name: &str) -> Result<bool, ApiError> {
+        let (name, tag) = name.rsplit_once(':').unwrap_or_default();
         let path = format!("/images/{id}/tag?repo={}&tag={}", encode(name), encode(tag));
         Ok(self.call(Method::POST, &path, None).await?.is_some())
     }
 
     /// Lists the reference and the id of each local image.
     pub async fn list(&self) -> Result<Vec<(String, String)>, ApiError> {
-        let filters = json!({"reference": [format!("{PREFIX}*")]});
-        let path = format!("/images/json?filters={}", encode(&filters.to_string()));
-        let images = self.call(Method::GET, &path, None).await?.unwrap_or_default();
+        let mut tags = self.tags().await?;
+        tags.retain(|(tag, _)| tag.starts_with(PREFIX));
+        Ok(tags)
+    }
+
+    /// Lists all tags of the local images, including the user's, each with its image's id.
+    pub(crate) async fn tags(&self) -> Result<Vec<(String, String)>, ApiError> {
+        // With a filter, the Engine would list only the tags that match.
+        let images = self.call(Method::GET, "/images/json", None).await?;
         let mut found = Vec::new();
-        for image in images.as_array().into_iter().flatten() {
+        for image in images.iter().filter_map(Value::as_array).flatten() {
             let id = image["Id"].as_str().unwrap_or_default();
-            let tags = image["RepoTags"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str);
-            let references = tags.filter(|tag| tag.starts_with(PREFIX));
-            found.extend(references.map(|reference| (reference.to_string(), id.to_string())));
+            let tags = image["RepoTags"].as_array().into_iter().flatten();
+            let tags = tags.filter_map(Value::as_str);
+            if tags.clone().any(|tag| tag.starts_with(PREFIX)) {
+                found.extend(tags.map(|tag| (tag.to_string(), id.to_string())));
+            }
         }
         Ok(found)
     }
