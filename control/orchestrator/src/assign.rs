@@ -28,6 +28,7 @@ use crate::network::encryption::{self, EncryptionPeers};
 use crate::network::{
     client_affinity, default_egress, deny_list, direct_paths, dns_zones, ingress_ipv6, policy,
 };
+use crate::task_diff::is_up_to_date;
 use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
@@ -399,7 +400,9 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
         }),
         transfer_drain: service
             .filter(|_| !local_volumes::is_stopped_by_move(state, task))
-            .map_or(0, |s| update_settings::transfer_drain(&s.spec)),
+            .map_or(0, |s| {
+                update_settings::transfer_drain(s, task, || !is_up_to_date(s, task, None))
+            }),
         runs_when_listening: service.is_some_and(|s| update_settings::runs_when_listening(&s.spec)),
         generic: task.generic.clone(),
         workload: service.map(|service| default_egress::local_workload(state, &service.spec)),

@@ -54,8 +54,21 @@ pub fn drain(spec: &ServiceSpec) -> Nanos {
 }
 
 /// Like [`drain`], for downloads and uploads while another task serves new clients.
-pub fn transfer_drain(spec: &ServiceSpec) -> Nanos {
-    labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(DEFAULT_TRANSFER_DRAIN)
+///
+/// By default, transfers get no extra time if an update replaces the task and that would do harm. With
+/// `stop-first`, the slot's new task waits meanwhile. With `start-first`, both tasks write to the same volumes.
+pub fn transfer_drain(service: &Service, task: &Task, is_outdated: impl Fn() -> bool) -> Nanos {
+    let is_replaced = task.desired_state == TaskState::Shutdown && is_outdated();
+    let mut mounts = task.spec.container.mounts.iter();
+    let is_urgent = is_replaced
+        && (config(service).order() == UpdateOrder::StopFirst
+            || mounts.any(|mount| mount.kind() == MountKind::Volume && !mount.read_only));
+    let default = if is_urgent {
+        DEFAULT_DRAIN
+    } else {
+        DEFAULT_TRANSFER_DRAIN
+    };
+    labels::duration(&service.spec.labels, DRAIN_LABEL).unwrap_or(default)
 }
 
 /// Like [`drain`], for a task that stops because its volumes move. The default is shorter, because no other
@@ -74,4 +87,47 @@ pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let publishes_tcp = published.any(|port| port.protocol() == Protocol::Tcp)
         || bound.iter().any(|port| port.protocol == Protocol::Tcp);
     (start_first || publishes_tcp) && spec.task.container.healthcheck.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfers_do_not_delay_a_replacement_that_waits_or_shares_a_volume() {
+        use {TaskState::*, UpdateOrder::*};
+        // The order, the task's desired state, whether it is outdated, whether it writes, and the label.
+        for (order, state, is_outdated, writes, label, expected_s) in [
+            (StopFirst, Shutdown, true, false, None, 5),
+            (StopFirst, Shutdown, true, false, Some("30s"), 30),
+            (StartFirst, Shutdown, true, false, None, 60),
+            (StartFirst, Shutdown, true, true, None, 5),
+            // A node drain and a scale-down.
+            (StopFirst, Shutdown, false, true, None, 60),
+            (StopFirst, Remove, true, true, None, 60),
+        ] {
+            let mut service = Service::default();
+            service.spec.update = Some(UpdateConfig {
+                order: order.into(),
+                ..UpdateConfig::swarm_default()
+            });
+            let label = label.map(|value| (DRAIN_LABEL.to_string(), value.to_string()));
+            service.spec.labels.extend(label);
+            service.spec.task.container.mounts.push(Mount {
+                kind: MountKind::Volume.into(),
+                source: "data".into(),
+                read_only: !writes,
+                ..Mount::default()
+            });
+            let task = Task {
+                spec: service.spec.task.clone(),
+                desired_state: state.into(),
+                ..Task::default()
+            };
+            assert_eq!(
+                transfer_drain(&service, &task, || is_outdated),
+                expected_s * SECOND
+            );
+        }
+    }
 }

@@ -73,7 +73,7 @@ pub const LABELS: &[Label] = &[
         "Packets go [without VXLAN](../guides/direct-paths.md) between the nodes of one segment. Set by `skep net direct on`"),
     label("skep.network.site", &[Node], Text, &[], "none",
         "Nodes [behind NAT](../guides/nat.md) with the same value reach each other at their local addresses"),
-    label("skep.drain", &[Service], Duration("0", "1h"), &[], "`5s`; `60s` for downloads and uploads while another task serves",
+    label("skep.drain", &[Service], Duration("0", "1h"), &[], "`5s`; `60s` for downloads and uploads while another task serves, except in updates with `stop-first` or a writable volume",
         "How long a task's open connections can delay its stop signal"),
     label("skep.update.deadline", &[Service], AnyDuration, &[], "`10m` plus the health check's start period",
         "How long a new task of an update or a drain may take until it runs. `0` means no limit"),
