@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skep_model::{Code, Labels, ServiceSpec};
-use skep_orchestrator::labels::{Entry, Scope, entries, service_entries};
+use skep_model::{Code, Labels, NetworkSpec, ServiceSpec};
+use skep_orchestrator::labels::{Entry, Scope, check_options, entries, service_entries};
 
 use crate::Api;
 use crate::daemon::ApiError;
@@ -18,6 +18,11 @@ pub fn check(api: &Api, scope: Scope, new: &Labels, old: Option<&Labels>) -> Res
         entries(scope, new),
         old.into_iter().flat_map(|old| entries(scope, old)),
     )
+}
+
+pub fn check_network(api: &Api, new: &NetworkSpec) -> Result<(), ApiError> {
+    check_options(&new.options).map_err(|error| rpc_error(Code::InvalidArgument, &error))?;
+    check(api, Scope::Network, &new.labels, None)
 }
 
 pub fn check_service(api: &Api, new: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), ApiError> {

@@ -19,7 +19,8 @@ use skep_model::{
     Change, Code, CreateNetwork, NetworkAssignment, NetworkId, NetworkSpec, OVERLAY, RemoveNetwork,
     predefined_name,
 };
-use skep_orchestrator::labels::Scope;
+use skep_orchestrator::labels::{self, Scope};
+use skep_orchestrator::network::policy;
 
 use crate::core::container_request::is_predefined;
 use crate::core::dto::addresses::trim_gateways;
@@ -39,6 +40,8 @@ use crate::response::{
 };
 use crate::{Api, label_checks};
 
+/// The Engine's default driver.
+const DEFAULT_DRIVER: &str = "bridge";
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 
 pub async fn handle(
@@ -99,7 +102,7 @@ fn matches_filters(overlay: &NetworkAssignment, filters: &Filters, used: &dyn Fn
 async fn create(api: &Api, call: ApiRequest) -> ApiResult {
     let (call, bytes) = take_body(call).await?;
     let mut request: NetworkSpec = parse_json(&bytes)?;
-    label_checks::check(api, Scope::Network, &request.labels, None)?;
+    label_checks::check_network(api, &request)?;
     let taken = || {
         api_error(
             StatusCode::CONFLICT,
@@ -115,6 +118,10 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
         {
             return Err(taken());
         }
+        if request.driver.is_empty() {
+            request.driver = DEFAULT_DRIVER.to_string();
+        }
+        policy::check_network(&request).map_err(|refused| bad_request(refused.message))?;
         return create_local(api, call, &bytes, &request).await;
     }
     if plugin::uses_plugin_driver(&request) {
@@ -125,7 +132,7 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
         _ => manager_for_scope(api)?,
     };
     check_drivers(&request)?;
-    if let Some(feature) = unsupported::network_feature(&request) {
+    if let Some(feature) = unsupported::network_feature(&request, &parse_json(&bytes)?) {
         return Err(not_implemented(feature));
     }
     if !request.name.is_empty() && is_predefined(&request.name) {
@@ -141,17 +148,17 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
         return Err(taken());
     }
     if request.driver.is_empty() {
-        // `bridge` is the Engine's default driver.
-        request.driver = "bridge".to_string();
+        request.driver = DEFAULT_DRIVER.to_string();
     }
     let id = object_id(rand::random());
+    let warning = labels::warnings(labels::entries(Scope::Network, &request.labels)).join("; ");
     manager
         .propose(Change::CreateNetwork(CreateNetwork {
             id: id.clone().into(),
             spec: request,
         }))
         .await?;
-    json_response(StatusCode::CREATED, &json!({"Id": id, "Warning": ""}))
+    json_response(StatusCode::CREATED, &json!({"Id": id, "Warning": warning}))
 }
 
 /// Creates a network on this node's Engine.

@@ -19,6 +19,7 @@ pub use scope::Scope;
 pub use table::{LABELS, Label};
 
 const PREFIX: &str = "skep.";
+const SEPARATORS: [char; 3] = ['.', '_', '-'];
 /// The max length of a key for which a correction is suggested. Comparing longer keys is slow.
 const MAX_SUGGESTION_KEY_LEN: usize = 128;
 /// The max number of labels in the warnings about one object.
@@ -123,13 +124,39 @@ impl Entry<'_> {
         checked.map_err(|reason| format!("invalid label {key}={value}: {reason}"))
     }
 
-    /// Returns a warning if the prefix looks like a typo of `skep`. Such a label is never refused, because it
-    /// may belong to another tool.
+    /// Returns a warning if the prefix looks like a typo of `skep`, or if the key has other separators, as in
+    /// `skep_network_isolate`. Such a label is never refused, because it may belong to another tool.
     fn misspelled_prefix(self) -> Option<String> {
-        let (prefix, rest) = self.key.split_once('.')?;
-        let is_close = prefix.len() <= PREFIX.len() && osa_distance(prefix, "skep") == 1;
-        let suggested = is_close.then(|| format!("{PREFIX}{rest}"))?;
-        find(&suggested).map(|_| format!("label {} has no effect (did you mean {suggested}?)", self.key))
+        let (prefix, rest) = self.key.split_once(SEPARATORS)?;
+        let is_close =
+            prefix.len() <= PREFIX.len() && osa_distance(&prefix.to_ascii_lowercase(), "skep") <= 1;
+        if !is_close || self.key.starts_with(PREFIX) {
+            return None;
+        }
+        let key = format!("{PREFIX}{rest}");
+        let with_dots = |key: &str| key.replace(SEPARATORS, ".").to_ascii_lowercase();
+        let mut names = LABELS.iter().map(|label| label.name);
+        let suggested = match find(&key) {
+            Some(_) => &key,
+            None => names.find(|name| with_dots(name) == with_dots(&key))?,
+        };
+        Some(format!(
+            "label {} has no effect (did you mean {suggested}?)",
+            self.key
+        ))
+    }
+}
+
+/// Checks that no driver option of a network is meant as one of Skep's labels.
+///
+/// # Errors
+/// An option begins with `skep.`.
+pub fn check_options(options: &Labels) -> Result<(), String> {
+    match options.keys().find(|key| starts_with_ignore_case(key, PREFIX)) {
+        Some(key) => Err(format!(
+            "{key} has no effect as a driver option: set it with --label"
+        )),
+        None => Ok(()),
     }
 }
 

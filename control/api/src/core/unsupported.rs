@@ -130,12 +130,21 @@ pub fn swarm_feature(spec: &Value) -> Option<&'static str> {
     }
 }
 
-/// Returns the first unsupported feature in a network's spec.
-pub fn network_feature(spec: &NetworkSpec) -> Option<&'static str> {
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct NetworkFamilies {
+    #[serde(rename = "EnableIPv4")]
+    ipv4: Option<bool>,
+}
+
+/// Returns the first unsupported feature in a request to create a network of the swarm.
+pub fn network_feature(spec: &NetworkSpec, families: &NetworkFamilies) -> Option<&'static str> {
     if spec.config_only {
         Some("a configuration network in the swarm")
     } else if !spec.config_from.network.is_empty() && spec.driver == OVERLAY {
         Some("an overlay network with the settings of a configuration network")
+    } else if families.ipv4 == Some(false) && spec.config_from.network.is_empty() {
+        Some("a network of the swarm without IPv4 (--ipv4=false)")
     } else {
         None
     }

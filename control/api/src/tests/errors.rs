@@ -136,6 +136,7 @@ async fn bad_requests_return_swarm_errors() {
         ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.0.0.0/33"}]}}), 400, "Invalid subnet 10.0.0.0/33 : invalid CIDR address: 10.0.0.0/33".to_string()),
         ("GET", "/networks/app?scope=local", Value::Null, 404, "network app not found".to_string()),
         ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "Scope": "local"}), 403, "cannot downgrade network scope for overlay networks".to_string()),
+        ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "EnableIPv4": false, "EnableIPv6": true}), 501, "a network of the swarm without IPv4 (--ipv4=false) is not supported by Skep yet".to_string()),
         ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "ConfigFrom": {"Network": "c"}}), 501, "an overlay network with the settings of a configuration network is not supported by Skep yet".to_string()),
         ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "Options": {"com.docker.network.driver.mtu": "x"}}), 400, format!("{invalid}invalid MTU value: x")),
         ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "Ingress": true}), 409, "rpc error: code = AlreadyExists desc = ingress network (ingress1aaaaaaaaaaaaaaaaa) is already present".to_string()),

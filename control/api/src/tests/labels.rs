@@ -39,3 +39,28 @@ async fn a_stored_typo_warns_and_a_new_typo_is_refused() {
         assert_eq!((status, text.contains(HINT), is_reported()), expected, "{text}");
     }
 }
+
+#[tokio::test]
+async fn isolation_that_would_protect_nothing_is_refused() {
+    let server = manager().await;
+    let isolate = json!({"skep.network.isolate": "on"});
+    for (driver, field, expected) in [
+        ("overlay", "Options", "set it with --label"),
+        ("bridge", "Options", "set it with --label"),
+        ("bridge", "Labels", "Skep filters only overlay networks"),
+        ("", "Labels", "its driver is bridge"),
+    ] {
+        let body = json!({"Name": "app", "Driver": driver, field: isolate});
+        let (status, response) = server.call("POST", "/networks/create", Some(body)).await;
+        assert!(
+            status == 400 && response.to_string().contains(expected),
+            "{response}"
+        );
+    }
+    let body = json!({"Name": "app", "Driver": "overlay", "Labels": {"skep_network_isolate": "on"}});
+    let (status, response) = server.call("POST", "/networks/create", Some(body)).await;
+    assert!(
+        status == 201 && response["Warning"].to_string().contains("skep.network.isolate"),
+        "{response}"
+    );
+}

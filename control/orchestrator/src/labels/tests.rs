@@ -66,6 +66,22 @@ fn a_typo_in_the_prefix_only_warns() {
 }
 
 #[test]
+fn other_separators_only_warn() {
+    for (key, meant) in [
+        ("skep_network_isolate", Some("skep.network.isolate")),
+        ("SKEP-NETWORK-PREFER-LOCAL", Some("skep.network.prefer-local")),
+        ("skep_test", None),
+    ] {
+        let labels = [(key.to_string(), "on".to_string())].into();
+        let expected = meant.map(|meant| format!("label {key} has no effect (did you mean {meant}?)"));
+        assert_eq!(
+            warnings(entries(Scope::Network, &labels)),
+            Vec::from_iter(expected)
+        );
+    }
+}
+
+#[test]
 fn all_durations_have_one_syntax() {
     for label in LABELS
         .iter()
