@@ -39,6 +39,11 @@ pub fn ansible_playbook() -> PathBuf {
     directory().join("python/bin/ansible-playbook")
 }
 
+/// Traefik from conda-forge. Unlike the other tools, it needs micromamba.
+pub fn traefik() -> PathBuf {
+    target_dir().join("traefik/bin/traefik")
+}
+
 /// For `ANSIBLE_COLLECTIONS_PATH`.
 pub fn collections() -> PathBuf {
     directory().join("collections")

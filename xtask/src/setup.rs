@@ -14,7 +14,7 @@ use self::apt::{install_packages, refresh_package_lists};
 pub use self::prerequisites::VIRTIOFSD;
 use self::prerequisites::{PREREQUISITES, Prerequisite, Source};
 use self::programs::install_crate;
-pub use self::programs::{CARGO_DENY, MDBOOK, in_path};
+pub use self::programs::{CARGO_DENY, MDBOOK, in_path, install_traefik};
 pub use self::purpose::Purpose;
 use crate::architecture::Architecture;
 use crate::bpf_toolchain::Compiler;

@@ -238,6 +238,20 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
+        name: "Traefik",
+        reason: "a test runs it with its Swarm provider",
+        source: Source::Custom("micromamba, a few seconds", install_traefik),
+        is_installed: || tools::traefik().exists() || !in_path("micromamba"),
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
+        name: "Serf",
+        reason: "a test replays the start of Portainer's agents with it",
+        source: Source::Packages(&["serf"]),
+        is_installed: || in_path("serf"),
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
         name: "Docker Compose",
         reason: "skep stack deploy reads and builds projects with it",
         source: Source::Custom("micromamba, a few seconds", install_compose),

@@ -13,6 +13,7 @@ use crate::step;
 
 const BPF_LINKER_VERSION: &str = "0.12.0";
 const SEAWEEDFS: &str = "seaweedfs=4.18";
+const TRAEFIK: &str = "traefik=3.7";
 const COMPOSE: &str = "docker-compose=5.5";
 const DOCKER_CLI: &str = "docker-cli=29";
 pub const CARGO_DEB_VERSION: &str = "3.8.0";
@@ -110,6 +111,10 @@ pub fn install_arm64_library() -> Result<()> {
 /// Debian has no small S3 server, so SeaweedFS comes from conda-forge.
 pub fn install_seaweedfs() -> Result<()> {
     step::run_quiet("download SeaweedFS", &mut conda_forge("seaweedfs", SEAWEEDFS))
+}
+
+pub fn install_traefik() -> Result<()> {
+    step::run_quiet("download Traefik", &mut conda_forge("traefik", TRAEFIK))
 }
 
 /// Debian 12 has only Compose 1. With `DOCKER_CONFIG=target/compose`, the docker CLI finds this plugin. It
