@@ -46,7 +46,7 @@ drop_reasons! {
     MeshLoop = 21, "mesh packet that nodes forwarded too often";
     MeshReturnUnknown = 22, "reply of a mesh flow whose return node is unknown";
     HostToOverlay = 23, "node's own traffic to an overlay address";
-    ControlPort = 24, "container to a control port of a node";
+    ControlPort = 24, "container, or client of a published port, that uses a VXLAN, probe or control port of a node";
     RewriteFailed = 25, "kernel refused to rewrite the packet";
     ReplyFailed = 26, "kernel refused to build a reply";
     MissingConfig = 28, "data plane not configured";
@@ -69,12 +69,15 @@ drop_reasons! {
     Banned = 39, "client that is banned from published ports (skep ingress deny ls)";
     NoTunnel = 40, "encrypted network, and this node has no key for the other node";
     EncryptionMismatch = 41, "overlay packet of an encrypted network outside the tunnel, or of an unencrypted network inside it";
+    IngressNetwork = 42, "to another task's address on the ingress network (tasks need a common overlay network)";
+    UnpublishedReply = 43, "another node's reply from a port that is not published";
     Isolated = 44, "to another stack on an isolated network (skep net isolate status)";
     IngressRule = 45, "sender that the receiver's label skep.network.from does not name";
     EgressRule = 46, "destination that the sender's label skep.network.egress does not name";
     /// Nodes are exempt from allow lists, but containers that are subject to network policy are not.
     RestrictedPort = 47, "container to a published port with an allow list, under network policy";
     UnknownWorkload = 48, "network policy applies, and this node does not know the container's service yet";
+    MisdirectedError = 49, "ICMP error that does not go to the sender of the packet that it quotes";
     /// This reason and the next are the IPv6 equivalents of `SpoofedArp` and `ArpUnknown`.
     SpoofedNeighbour = 50, "IPv6 neighbour discovery for an address that is not the container's";
     NeighbourUnknown = 51, "IPv6 neighbour solicitation for an unknown address";

@@ -61,6 +61,9 @@ macro_rules! with_maps {
                 ACTIVE_NODES: HashMap<Address, ActiveNodeValue>, Fixed(1024), Pinned;
                 LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue>, Fixed(4096), Pinned;
                 PUBLISHED: HashMap<PublishedKey, PublishedValue>, Fixed(MAX_PUBLISHED), Pinned;
+                /// The ports that have left `PUBLISHED`, and until when their tasks may still reply, in
+                /// seconds of CLOCK_MONOTONIC. See [`LAST_REPLY_TIME_S`].
+                WITHDRAWN_PORTS: LruHashMap<PublishedKey, u32>, Lru(2048), Inherited;
                 /// The client networks that may connect to restricted published ports, as numbered sets.
                 /// Entries are allocated on demand. The capacity is twice the number of entries that the
                 /// managers allow (`control/orchestrator/src/network/allow_list.rs`), because new sets are

@@ -30,6 +30,9 @@ pub const POLICY_PROTECTED_AUDIT: u32 = 1 << 15;
 /// endpoints may not connect to it over IPv6.
 pub const HOST_MODE_PORT: u32 = 1 << 16;
 
+/// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
+pub const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
 /// The value of `WORKLOADS`: the service that owns an endpoint, and the rules that apply. The key is the same
 /// as in `ENDPOINTS`. On a network with policy, every container's endpoint has an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -69,6 +72,8 @@ impl Workload {
     /// The container was already running when network policy began to apply to it. Its connections from
     /// before that time may have no entry in the flow table.
     pub const TRACKED_LATE: u32 = 256;
+    /// Set together with `TRACKED_LATE`, until user space has added flows for the container's TCP connections.
+    pub const UNTRACKED_TCP: u32 = 512;
     /// The endpoint is a gateway that may connect only to the ports in [`RuleKey::ROUTES`].
     pub const ROUTES_ONLY: u32 = 1 << 16;
     /// The endpoint is on another node, which decides whether it may connect to the gateway. This flag is set

@@ -63,6 +63,10 @@ pub const VERSIONS_PER_S: u32 = 8;
 /// time allows for several lost announcements, and for the managers to give up on a node whose agent is down.
 pub const SETTLE_TIME_S: u32 = 60;
 
+/// How long tasks may reply from a port that is no longer published, in seconds. A removed service thus
+/// finishes its responses, and closes its connections.
+pub const LAST_REPLY_TIME_S: u32 = 300;
+
 /// Whether the change that created `version` is less than [`SETTLE_TIME_S`] old.
 #[inline(always)]
 pub const fn is_recent(version: u32, now_s: u32) -> bool {

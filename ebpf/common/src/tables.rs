@@ -134,7 +134,8 @@ pub struct SourceValue {
 
 /// `NetworkValue::flags`: the network has no external connectivity.
 pub const NETWORK_INTERNAL: u32 = 1;
-/// `NetworkValue::flags`: this is an ingress network, on which tasks receive routing mesh flows.
+/// `NetworkValue::flags`: this is an ingress network, on which tasks receive routing mesh flows. It carries
+/// no packets between tasks.
 pub const NETWORK_INGRESS: u32 = 2;
 /// `NetworkValue::flags`: the network has several subnets. An address outside `subnet` belongs to the network
 /// if `ENDPOINTS` lists the address.
@@ -175,6 +176,8 @@ pub const ENDPOINT_POLICY: u32 = 4;
 /// `EndpointValue::flags`: the endpoint's container is on this node and lacks `NET_ADMIN`. It cannot forward
 /// a packet that is addressed to it.
 pub const ENDPOINT_LEAF: u32 = 8;
+/// `EndpointValue::flags`: the endpoint's network has the flag [`NETWORK_INGRESS`].
+pub const ENDPOINT_INGRESS: u32 = 16;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]

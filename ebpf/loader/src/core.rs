@@ -7,10 +7,9 @@
 //! flows. `uplink_map` lists the interfaces on which outside traffic arrives. `link_local` adds the
 //! containers' link-local addresses, and `multicast` lists the receivers of broadcast and multicast.
 //! `resolved_addresses` shares the map of resolved addresses among services. `policy_transition` keeps
-//! allowed traffic flowing while rules are replaced. `accepted_connections` makes flows for the connections
+//! allowed traffic flowing while rules are replaced. `open_connections` makes flows for the connections
 //! that are older than the policy. `contents_cache` limits `map_contents` to the changed endpoints.
 
-pub mod accepted_connections;
 pub mod backend_rows;
 pub mod btf_fallback;
 pub mod contents_cache;
@@ -22,6 +21,7 @@ pub mod link_local;
 pub mod local_addresses;
 pub mod map_contents;
 pub mod multicast;
+pub mod open_connections;
 pub mod policy;
 pub mod policy_transition;
 pub mod port_groups;

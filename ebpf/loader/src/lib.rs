@@ -9,9 +9,9 @@ mod datapath;
 mod io;
 mod tables;
 
-pub use self::core::accepted_connections::AcceptedConnection;
 pub use self::core::link_local::link_local_address;
 pub use self::core::local_addresses::placeholders;
+pub use self::core::open_connections::OpenConnection;
 pub use self::core::policy::is_public;
 pub use self::core::table_sizes::{BYTES_PER_FLOW, max_flows};
 pub use crate::core::backend_rows;
@@ -23,7 +23,7 @@ pub use io::attach_point::Hook;
 pub use io::cgroup::has_root as has_cgroup_root;
 pub use io::kernel_requirements::{check_kernel, hook as kernel_hook};
 pub use io::program_loader::{Program, check_programs};
-pub use io::tcp_sockets::accepted_connections;
+pub use io::tcp_sockets::open_connections;
 pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{
     ADDRESS_LIFETIME_S, CONFINED_BRIDGE_SOURCE, CONFINED_MARK, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason,

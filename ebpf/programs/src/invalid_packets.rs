@@ -1,11 +1,12 @@
 //! Detects packets that are always invalid, such as packets from or to a loopback address. Other examples are
-//! a multicast source, equal source and destination, and fragments that overwrite the TCP header.
+//! a multicast source, equal source and destination, fragments that overwrite the TCP header, and ICMP errors
+//! that do not go to the sender of the packet that they quote.
 //! `bin/datapath/container.rs` checks for forged source addresses.
 
 use skep_ebpf_common::DropReason;
 
 use crate::family::Ip;
-use crate::headers::{FORM_OVERLAPPING, Headers};
+use crate::headers::{FORM_ERROR, FORM_OVERLAPPING, Headers};
 
 /// Returns the drop reason if the headers alone show that the packet is invalid.
 #[inline(always)]
@@ -20,6 +21,10 @@ pub fn invalid_reason<A: Ip>(headers: &Headers<A>) -> Option<DropReason> {
     }
     if source == destination {
         return Some(DropReason::Land);
+    }
+    // The checks of an error use its quoted packet, but its own destination decides where it goes.
+    if headers.form == FORM_ERROR && headers.tuple.destination_be != destination {
+        return Some(DropReason::MisdirectedError);
     }
     None
 }
@@ -62,5 +67,12 @@ mod tests {
             invalid_reason(&overlapping),
             Some(DropReason::OverlappingFragment)
         );
+        let mut error = Headers {
+            form: FORM_ERROR,
+            ..packet(a, b)
+        };
+        assert_eq!(invalid_reason(&error), Some(DropReason::MisdirectedError));
+        error.tuple.destination_be = error.destination_be;
+        assert_eq!(invalid_reason(&error), None);
     }
 }

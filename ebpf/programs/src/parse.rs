@@ -3,7 +3,9 @@
 //! fragments.
 
 use crate::family::Ip;
-use crate::headers::{FORM_ERROR, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, Headers, TCP, TCP_ACK, Tuple, UDP};
+use crate::headers::{
+    FORM_ERROR, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_UNFRAGMENTED, Headers, TCP, TCP_ACK, Tuple, UDP,
+};
 use crate::packet::{L3, Packet};
 
 /// An Ethernet header.
@@ -66,6 +68,10 @@ fn transport<A: Ip, P: Packet>(packet: &P, headers: &mut Headers<A>) -> Option<(
             headers.icmp_type = b[0];
             headers.l4_header = 8;
             if A::is_error(b[0]) {
+                // No error needs fragments (RFC 1812, 4.3.2.3). A later one could replace the quoted packet.
+                if headers.form != FORM_UNFRAGMENTED {
+                    return None;
+                }
                 return embedded(packet, headers);
             }
         }

@@ -1,10 +1,12 @@
 //! Tests direct paths on a segment whose switch starts and stops filtering, and on which a machine that is
 //! not a node forges packets.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::client;
 use skep_tests::switch_rules::{COUNT_PATH_TESTS, SwitchRules};
+use skep_tests::{client, command};
 
 use crate::direct_paths::expect;
 use crate::fixture::{Fixture, MESH_PORT, eventually, words};
@@ -36,6 +38,7 @@ pub fn checks(fixture: &Fixture) -> Result<()> {
         .ok()?;
     filtering_moves_traffic_to_vxlan_and_back(fixture)?;
     forged_packets_reach_no_task(fixture, &near, &far)?;
+    a_stateful_firewall_closes_the_paths(fixture)?;
     eventually("the end of the transfer", || {
         let compare = format!(
             "touch {STOP}; cd /dev/shm; [ -s sent ]; cat sent received; [ $(cat sent) = $(cat received) ]"
@@ -83,6 +86,21 @@ fn filtering_moves_traffic_to_vxlan_and_back(fixture: &Fixture) -> Result<()> {
     fixture.cluster.node(2).filter_sources(true)?;
     wait_for_paths(fixture, false)?;
     fixture.cluster.node(2).filter_sources(false)?;
+    wait_for_paths(fixture, true)
+}
+
+/// Such a firewall would stall a connection whose two directions take different paths.
+fn a_stateful_firewall_closes_the_paths(fixture: &Fixture) -> Result<()> {
+    let on_switch = |script: &str| {
+        let mut shell = fixture.cluster.switch().command("sh");
+        command::run(shell.args(["-ec", script]), Duration::from_secs(30))?.ok()
+    };
+    on_switch(
+        "nft 'table ip stateful { chain forward { type filter hook forward priority 0; ct state invalid drop; }; }'
+        sysctl -qw net.bridge.bridge-nf-call-iptables=1",
+    )?;
+    wait_for_paths(fixture, false)?;
+    on_switch("sysctl -qw net.bridge.bridge-nf-call-iptables=0; nft delete table ip stateful")?;
     wait_for_paths(fixture, true)
 }
 

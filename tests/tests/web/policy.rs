@@ -197,12 +197,12 @@ impl<'a> Stacks<'a> {
         let ways = [
             self.db_vip()?,
             self.address(db, NETWORK)?,
-            self.address(web, "ingress")?,
             self.published(1, DB_PORT),
             self.published(2, DB_PORT),
         ];
         self.skep(&format!("net isolate on {NETWORK} --audit --proxy edge"))?;
         ways.iter().try_for_each(|way| self.assert_allowed(blog, way))?;
+        self.assert_refused(blog, &self.address(web, "ingress")?)?;
         let rule = ("/rule", "skep.network.isolate of shared");
         self.wait_for_flow(&[rule, ("/dropped", ""), ("/to/service", "shop_db")], || {
             self.get(blog, "shop_db")

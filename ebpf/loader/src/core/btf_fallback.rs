@@ -112,8 +112,8 @@ mod tests {
         names.sort_unstable();
         names.dedup();
         let expected = "allows_by_name allows_egress at_task check check_direct check_untracked count evaluate \
-                        evaluate_ingress evaluate_port has_port last_eviction load_workloads open_flow \
-                        prepare rank record reject_untracked renew_address search store visit";
+                        evaluate_ingress evaluate_port has_port is_client_a_node last_eviction load_workloads \
+                        open_flow prepare rank record reject_untracked renew_address search store visit";
         assert_eq!(names.join(" "), expected);
         assert_eq!(without_global_contexts(&OBJECT[..100]), None);
     }

@@ -7,12 +7,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
-    Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_LEAF,
-    ENDPOINT_SERVING, ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, KEY_V6,
-    NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue,
-    OWN_DEDICATED, OWN_FLOATING_IP, OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, Receivers,
-    RouterValue, RuleKey, SourceKey, SourcePortKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload,
-    with_maps,
+    Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_INGRESS,
+    ENDPOINT_LEAF, ENDPOINT_SERVING, ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue,
+    InterfaceValue, KEY_V6, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS,
+    NetworkValue, NodeValue, OWN_DEDICATED, OWN_FLOATING_IP, OWN_MULTIHOMED, OwnAddressValue, Ports,
+    PublishedKey, Receivers, RouterValue, RuleKey, SourceKey, SourcePortKey, SourceValue, UNREACHABLE_NODE,
+    UplinkValue, Workload, with_maps,
 };
 
 use crate::core::multicast;
@@ -227,7 +227,7 @@ fn add_endpoints(
             kind: ENDPOINT_CONTAINER,
             flags: flag_if(current_vip.is_some(), ENDPOINT_SERVING)
                 | flag_if(entry.local.is_some_and(|local| local.is_leaf), ENDPOINT_LEAF)
-                | encrypted(contents, entry.vni, entry.address),
+                | network_flags(contents, entry.vni, entry.address),
             node: entry.node,
             ifindex: entry.local.map_or(0, |local| local.ifindex),
             backends: 0,
@@ -285,7 +285,7 @@ fn add_services(contents: &mut Contents, services: &[&ServiceEntry]) {
         }
         let value = EndpointValue {
             kind: ENDPOINT_VIP,
-            flags: encrypted(contents, service.vni, service.vip),
+            flags: network_flags(contents, service.vni, service.vip),
             backends: backends.len() as u32,
             ..EndpointValue::default()
         };
@@ -318,13 +318,13 @@ const UNKNOWN_NETWORK: NetworkValue = NetworkValue {
     flags: NETWORK_INTERNAL | NETWORK_ENCRYPTED,
 };
 
-/// Returns `ENDPOINT_ENCRYPTED` if the network is encrypted or unknown, so that plaintext is rejected by
-/// default.
-fn encrypted(contents: &Contents, vni: u32, address: IpAddr) -> u32 {
-    match contents.networks.get(&(vni | key_bit(address))) {
-        Some(network) if network.flags & NETWORK_ENCRYPTED == 0 => 0,
-        _ => ENDPOINT_ENCRYPTED,
-    }
+/// Returns the `ENDPOINT_` flags that follow from the endpoint's network. An unknown network counts as
+/// encrypted, so that plaintext is rejected by default.
+fn network_flags(contents: &Contents, vni: u32, address: IpAddr) -> u32 {
+    let network = contents.networks.get(&(vni | key_bit(address)));
+    let flags = network.unwrap_or(&UNKNOWN_NETWORK).flags;
+    flag_if(flags & NETWORK_ENCRYPTED != 0, ENDPOINT_ENCRYPTED)
+        | flag_if(flags & NETWORK_INGRESS != 0, ENDPOINT_INGRESS)
 }
 
 /// Returns `flag` if `condition` holds, and 0 otherwise.
@@ -377,6 +377,11 @@ fn network(entry: &NetworkEntry) -> NetworkValue {
             | flag_if(!entry.more_subnets.is_empty(), NETWORK_SUBNETS)
             | flag_if(entry.encrypted, NETWORK_ENCRYPTED),
     }
+}
+
+/// The inverse of [`address`].
+pub fn ip_address(address: Address) -> IpAddr {
+    IpAddr::from(address.to_bytes()).to_canonical()
 }
 
 /// Converts an IP address to the form that the eBPF maps use.

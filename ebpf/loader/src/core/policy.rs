@@ -92,9 +92,7 @@ fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) 
     let networks: BTreeSet<u32> = with_policy.map(|(key, _)| key.network).collect();
     workloads.retain(|key, _| networks.contains(&key.network) && contents.endpoints.contains_key(key));
     for (key, workload) in &mut workloads {
-        if is_tracked_late(contents, actual, key) {
-            workload.flags |= Workload::TRACKED_LATE;
-        }
+        workload.flags |= late_flags(contents, actual, key);
     }
     contents.workloads = workloads;
     &retained - &known
@@ -112,16 +110,15 @@ fn is_same_endpoint(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey)
     desired.is_some() && desired == actual.endpoints.get(key).map(location)
 }
 
-/// Whether a local container was already running before policy applied to it.
-fn is_tracked_late(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> bool {
-    let was_untracked = |endpoint: &EndpointValue| endpoint.flags & ENDPOINT_POLICY == 0;
-    let was_late = actual
-        .workloads
-        .get(key)
-        .is_some_and(|old| old.has(Workload::TRACKED_LATE));
+/// Returns the flags of a local container that was already running before policy applied to it, or 0.
+fn late_flags(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> u32 {
+    const LATE: u32 = Workload::TRACKED_LATE | Workload::UNTRACKED_TCP;
     let local = actual.endpoints.get(key).filter(|endpoint| endpoint.ifindex != 0);
-    is_same_endpoint(contents, actual, key)
-        && local.is_some_and(|endpoint| was_late || was_untracked(endpoint))
+    match local.filter(|_| is_same_endpoint(contents, actual, key)) {
+        None => 0,
+        Some(endpoint) if endpoint.flags & ENDPOINT_POLICY == 0 => LATE,
+        Some(_) => actual.workloads.get(key).map_or(0, |old| old.flags & LATE),
+    }
 }
 
 /// Marks the endpoints whose packets must be checked.

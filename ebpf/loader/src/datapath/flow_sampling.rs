@@ -2,7 +2,7 @@
 //! and removes the programs again. `ebpf/programs/src/bin/datapath/flow_monitor.rs` decides which packets are
 //! sampled.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use aya::Ebpf;
@@ -12,6 +12,7 @@ use skep_ebpf_common::maps::{SAMPLE_WINDOW, SAMPLERS, SAMPLES};
 use skep_ebpf_common::{Address, DropReason, SAMPLER_V4, SAMPLER_V6, Sample};
 
 use super::{Datapath, DatapathError};
+use crate::core::map_contents::ip_address;
 use crate::io::program_loader;
 use crate::io::raw_map::from_bytes;
 use crate::io::typed_map::{ArrayMap, MapsError, TypedMap, is_absent};
@@ -141,7 +142,7 @@ impl Drop for Watch {
 }
 
 pub(super) fn decode(sample: &Sample) -> FlowSample {
-    let end = |address: Address, port_be: u16| SocketAddr::new(ip(address), u16::from_be(port_be));
+    let end = |address: Address, port_be: u16| SocketAddr::new(ip_address(address), u16::from_be(port_be));
     let non_zero = |address: Address| (!address.is_none()).then_some(address);
     FlowSample {
         endpoints: non_zero(sample.source).map(|source| {
@@ -161,8 +162,4 @@ pub(super) fn decode(sample: &Sample) -> FlowSample {
         packets: sample.packets.into(),
         bytes: sample.bytes.into(),
     }
-}
-
-fn ip(address: Address) -> IpAddr {
-    IpAddr::from(address.to_bytes()).to_canonical()
 }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_ebpf_common::{
-    MAX_PUBLISHED, NO_ROWS, PublishedKey, PublishedValue, TASK_DRAINING, is_recent, published,
+    LAST_REPLY_TIME_S, MAX_PUBLISHED, NO_ROWS, PublishedKey, PublishedValue, TASK_DRAINING, is_recent,
+    published,
 };
 
 use super::{Datapath, DatapathError};
@@ -220,7 +221,11 @@ impl Datapath {
     pub(super) fn withdraw(&mut self, desired: &BTreeSet<PublishedKey>) -> Result<usize, DatapathError> {
         let actual = self.maps.published.actual.keys();
         let gone: Vec<PublishedKey> = actual.filter(|key| !desired.contains(key)).copied().collect();
+        let until_s = Self::now()?.as_secs() as u32 + LAST_REPLY_TIME_S;
         for key in &gone {
+            if self.maps.published.actual[key].flags & published::HOST == 0 {
+                self.maps.withdrawn_ports.insert(*key, until_s)?;
+            }
             self.maps.published.remove(key)?;
         }
         let published = self.maps.published.actual.values();

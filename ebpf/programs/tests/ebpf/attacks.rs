@@ -417,13 +417,11 @@ fn forged_mesh_packets() {
     assert_injection_dropped(&mut lab, true, 2, &inner(CLIENT, 1, 9, 2), DropReason::MeshLoop);
     assert_injection_dropped(&mut lab, true, 1, &inner(CLIENT, 7, 1, 2), DropReason::Malformed);
     // A reply from an address that is not this node's.
-    assert_injection_dropped(
-        &mut lab,
-        true,
-        1,
-        &inner(OUTSIDE, 2, 0, 2),
-        DropReason::MeshReturnUnknown,
-    );
+    let reply = Frame {
+        source_port: 8080,
+        ..inner(OUTSIDE, 2, 0, 2)
+    };
+    assert_injection_dropped(&mut lab, true, 1, &reply, DropReason::MeshReturnUnknown);
 }
 
 /// A node has a route to each of its containers, and no firewall protects those routes here.

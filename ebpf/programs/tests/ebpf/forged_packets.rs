@@ -315,7 +315,7 @@ fn floods_evict_no_handshake_of_another_kind(forger: &mut Forger<'_>) {
 fn replied_udp_flows_are_evicted_before_pending_ones() {
     /// An eighth of a table of half-open UDP flows.
     const WAITING: u16 = 1024;
-    let client = |number: u16| SocketAddr::from(([198, 51, 100, 7], 1024 + number));
+    let client = |number: u16| SocketAddr::from(([198, 51, 100, 7], 10_000 + number));
     let lost = forge(&mut lab(131_072), |forger| {
         let is_lost = |number: &u16| {
             assert!(forger.client(client(*number), Kind::Udp));

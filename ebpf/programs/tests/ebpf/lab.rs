@@ -156,7 +156,12 @@ impl Lab {
     /// Two nodes, of which only the first has programs. That is enough for tests that hand packets to the
     /// programs one by one.
     pub fn with_passive_peer() -> Self {
-        Self::build(2, 1, kernel_hook(), 8192, false)
+        Self::with_passive_last(2)
+    }
+
+    /// `count` nodes, of which the last has no programs.
+    pub fn with_passive_last(count: u32) -> Self {
+        Self::build(count, count - 1, kernel_hook(), 8192, false)
     }
 
     /// One node with a table for this many established flows.

@@ -149,28 +149,26 @@ fn full_lifecycle(hook: Hook) {
     }
 }
 
-/// Checks traffic from outside to a published port, and from one container to the other.
+/// Checks traffic from outside to a published port, and the refusal between the two containers.
 fn carries_traffic(lab: &Lab) {
     let listener = lab.containers[0]
         .space
         .run(|| TcpListener::bind("0.0.0.0:80"))
         .expect("listen");
-    for (from, to) in [
-        (&lab.client, "192.0.2.1:8080"),
-        (&lab.containers[1].space, "10.0.1.3:80"),
-    ] {
-        let mut stream = from.run(|| TcpStream::connect(to)).expect("connect");
-        let (mut served, peer) = listener.accept().expect("accept");
-        assert_eq!(
-            peer.ip(),
-            stream.local_addr().expect("address").ip(),
-            "the client's own address"
-        );
-        served.write_all(b"here").expect("send");
-        let mut output = [0; 4];
-        stream.read_exact(&mut output).expect("receive");
-        assert_eq!(&output, b"here");
-    }
+    let connect = |from: &NetNs, to: &str| from.run(|| TcpStream::connect(to));
+    let mut stream = connect(&lab.client, "192.0.2.1:8080").expect("connect");
+    let (mut served, peer) = listener.accept().expect("accept");
+    assert_eq!(
+        peer.ip(),
+        stream.local_addr().expect("address").ip(),
+        "the client's own address"
+    );
+    served.write_all(b"here").expect("send");
+    let mut output = [0; 4];
+    stream.read_exact(&mut output).expect("receive");
+    assert_eq!(&output, b"here");
+    let refused = connect(&lab.containers[1].space, "10.0.1.3:80").expect_err("the ingress network");
+    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
 }
 
 /// An agent stops, an interface is deleted and its index is reused by a foreign interface, and a new agent

@@ -369,3 +369,20 @@ fn clsact_filters_behave_the_same() {
     node.space.run(|| datapath.close(true)).expect("close");
     assert_refused(&lab.client, node_address(1), 8080);
 }
+
+#[test]
+fn a_task_finishes_its_response_after_its_port_is_removed() {
+    let mut lab = Lab::new(2);
+    lab.network(INGRESS, "10.255.0.0/24", true);
+    let task = lab.container(1, &[(INGRESS, ingress(10))]);
+    lab.tables.published = vec![published(8080, [(ingress(10), 2)])];
+    lab.sync();
+    let listener = lab.containers[task].space.run(|| TcpListener::bind("0.0.0.0:80"));
+    let listener = listener.expect("listen");
+    let mut client = connect_from(&lab.client, 40_000, node_address(1), 8080).expect("connect");
+    let (mut server, _) = listener.accept().expect("accept");
+    lab.tables.published.clear();
+    lab.sync();
+    server.write_all(b"x").expect("send");
+    client.read_exact(&mut [0]).expect("the response");
+}

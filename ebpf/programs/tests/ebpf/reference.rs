@@ -38,7 +38,10 @@ struct Packet {
     destination: Ipv4Addr,
     /// The tuple that a packet of its flow has in this direction.
     flow: Flow,
+    /// Set for an ICMP error about a TCP or UDP packet.
     is_error: bool,
+    /// Set for any ICMP error.
+    has_error_type: bool,
     /// Set only for an unfragmented packet.
     is_echo_request: bool,
     tcp_flags: u8,
@@ -85,6 +88,7 @@ impl Packet {
                 destination_port: 0,
             },
             is_error: false,
+            has_error_type: false,
             is_echo_request: false,
             tcp_flags: 0,
             id: word(ip, 4)?,
@@ -109,7 +113,11 @@ impl Packet {
                 transport.get(7)?;
                 packet.headers += 8;
                 packet.is_echo_request = transport[0] == 8 && !packet.more;
-                if [3, 11, 12].contains(&transport[0]) {
+                packet.has_error_type = [3, 11, 12].contains(&transport[0]);
+                if packet.has_error_type {
+                    if packet.more {
+                        return None;
+                    }
                     packet.read_cause(transport.get(8..)?, word, address)?;
                 }
                 return Some(packet);
@@ -168,6 +176,19 @@ impl Packet {
         self.dont_fragment && self.length > mtu as usize
     }
 
+    fn is_for_node_port(&self) -> bool {
+        let flow = &self.flow;
+        let is_harmless_error = self.is_error
+            && flow.source == self.source
+            && !is_node_port(flow.protocol, flow.destination, flow.source_port);
+        is_node_port(flow.protocol, flow.destination, flow.destination_port)
+            || self.has_error_type && is_node(self.destination) && !is_harmless_error
+    }
+
+    fn is_from_node_port(&self) -> bool {
+        is_node_port(self.flow.protocol, self.flow.source, self.flow.source_port)
+    }
+
     fn invalid_reason(&self) -> Option<DropReason> {
         let is_martian = |address: Ipv4Addr| address.is_loopback() || address.octets()[0] == 0;
         if self.carried == TCP && (8..20).contains(&self.offset) {
@@ -176,9 +197,23 @@ impl Packet {
             Some(DropReason::Martian)
         } else if self.source == self.destination {
             Some(DropReason::Land)
+        } else if self.flow.destination != self.destination {
+            Some(DropReason::MisdirectedError)
         } else {
             None
         }
+    }
+}
+
+fn is_node(address: Ipv4Addr) -> bool {
+    [node_address(1), node_address(2)].contains(&address)
+}
+
+fn is_node_port(protocol: u8, address: Ipv4Addr, port: u16) -> bool {
+    match protocol {
+        UDP => port == TUNNEL_PORT || (port == 7946 && is_node(address)),
+        TCP => port == 2377 && is_node(address),
+        _ => false,
     }
 }
 
@@ -318,8 +353,7 @@ impl Reference {
                 .map(|ports| ports.iter().copied().collect())
                 .unwrap_or_default();
         }
-        // For its flow, a fragmented ICMP error counts as an error about unfragmented packets.
-        if packet.more && !packet.is_error {
+        if packet.more {
             self.fragments.entry(key).or_default().insert(own);
         }
         vec![own]
@@ -387,7 +421,7 @@ impl Reference {
     fn resolver(&self, flow: &Flow) -> Allowed {
         let is_dns = [TCP, UDP].contains(&flow.protocol) && flow.destination_port == 53;
         let is_metrics = flow.protocol == TCP && Some(flow.destination_port) == self.tables.metrics_port;
-        if flow.destination == RESOLVER && (is_dns || is_metrics) {
+        if is_dns || is_metrics {
             return vec![Verdict::Pass];
         }
         drop(DropReason::NotForResolver)
@@ -437,33 +471,25 @@ impl Reference {
         };
         let mtu = network.mtu;
         if subnet.contains(&packet.destination) && packet.destination != v4(network.gateway) {
-            let backends = |vip: Ipv4Addr| {
-                let mut services = self.tables.services.iter();
-                let service = services.find(|service| service.vni == vni && v4(service.vip) == vip)?;
-                Some(self.candidates(service))
-            };
-            if backends(packet.destination).is_none() {
+            if network.ingress {
+                return drop(DropReason::IngressNetwork);
+            }
+            let mut services = self.tables.services.iter();
+            let service =
+                services.find(|service| service.vni == vni && v4(service.vip) == packet.destination);
+            let Some(backends) = service.map(|service| self.candidates(service)) else {
                 let mut allowed = self.to_endpoint(vni, packet.destination, packet, segment, mtu);
                 if !packet.can_be_translated() && self.may_get_substitute_port(&packet.flow) {
                     allowed.extend(drop(DropReason::RewriteFailed));
                 }
                 return allowed;
-            }
-            // An error may go to one service and be about a flow to another.
-            let backends = backends(packet.flow.destination).unwrap_or_default();
+            };
             return self.service(vni, ifindex, packet, segment, &backends);
         }
         if network.internal {
             return drop(DropReason::InternalNetwork);
         }
-        let is_node = [node_address(1), node_address(2)].contains(&packet.destination);
-        let port = packet.flow.destination_port;
-        let control = match packet.flow.protocol {
-            UDP => port == 4789 || (port == 7946 && is_node),
-            TCP => port == 2377 && is_node,
-            _ => false,
-        };
-        if control {
+        if packet.is_for_node_port() {
             return drop(DropReason::ControlPort);
         }
         vec![Verdict::Pass]
@@ -633,6 +659,11 @@ impl Reference {
             };
             let target_port = entry.target_port;
             match entry.tasks.first().map(|task| (v4(task.address), task.node)) {
+                // The uplink's program refuses a port without tasks before it looks at the client.
+                None if packet.is_from_node_port() => {
+                    allowed.extend([DropReason::NoBackend, DropReason::ControlPort].map(Verdict::Drop));
+                }
+                Some(_) if packet.is_from_node_port() => allowed.extend(drop(DropReason::ControlPort)),
                 None if packet.opens() => allowed.extend(drop(DropReason::NoBackend)),
                 None => allowed.extend([DropReason::NoBackend, DropReason::UnknownFlow].map(Verdict::Drop)),
                 Some((task, 1)) => allowed.extend(self.task(&packet, task, target_port)),

@@ -17,7 +17,7 @@ const BUSY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 101);
 fn flood(lab: &mut Lab) {
     let uplink = lab.nodes[0].uplink;
     lab.nodes[0].with(|datapath| {
-        for source_port in 1024..17_000 {
+        for source_port in 10_000..26_000 {
             let frame = Frame {
                 source_mac: [2, 0xbb, 0, 0, 0, 1],
                 destination_mac: uplink_mac(1),

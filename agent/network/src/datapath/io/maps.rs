@@ -137,10 +137,10 @@ impl DataPlane {
         handle_attach_failures(report.failed, tables, links, problems).await
     }
 
-    /// Adds flows for the connections that are older than their server's first rule. Call it after
+    /// Adds flows for the connections that are older than their container's first rule. Call it after
     /// [`Self::sync`].
     pub fn track_older_connections(&mut self, locals: &Endpoints, problems: &mut Problems) {
-        block_in_place(|| self.older_connections.sync(&self.datapath, locals, problems));
+        block_in_place(|| self.older_connections.sync(&mut self.datapath, locals, problems));
     }
 
     pub fn respond(&mut self, query: Query) {

@@ -1,9 +1,9 @@
-//! Tells the data plane which connections a running container had accepted when it got its first rule.
-//! Otherwise the data plane must infer the client from the ports, and a forbidden connection could stay open.
+//! Tells the data plane which connections a running container had when it got its first rule. Until then, the
+//! data plane infers the client from the ports, so a forbidden peer's segments can pass as replies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use skep_ebpf_loader::{Datapath, accepted_connections};
+use skep_ebpf_loader::{Datapath, open_connections};
 use skep_host::error_format::chain;
 
 use crate::core::endpoint::{ConnectedEndpoint, Endpoints};
@@ -12,24 +12,30 @@ use crate::io::namespace;
 
 #[derive(Default)]
 pub struct OlderConnections {
-    /// The ids of the endpoints whose connections have flows.
+    /// The ids of the endpoints that may have untracked connections, although their sockets have flows.
     tracked: BTreeSet<String>,
 }
 
 impl OlderConnections {
     /// Must run after the maps are written, because only then does each new connection get a flow. A failure
     /// is retried at the next call.
-    pub fn sync(&mut self, datapath: &Datapath, locals: &Endpoints, problems: &mut Problems) {
-        let is_late = |local: &ConnectedEndpoint| datapath.is_tracked_late(local.vni, local.address.into());
-        self.tracked.retain(|id| locals.get(id).is_some_and(is_late));
-        for (id, local) in locals {
-            if !is_late(local) || self.tracked.contains(id) {
+    pub fn sync(&mut self, datapath: &mut Datapath, locals: &Endpoints, problems: &mut Problems) {
+        let is_late = |local: &ConnectedEndpoint| {
+            let mut addresses = local.addresses();
+            addresses.any(|address| datapath.has_untracked_connections(local.vni, address))
+        };
+        let late: BTreeMap<_, _> = locals.iter().filter(|(_, local)| is_late(local)).collect();
+        self.tracked.retain(|id| late.contains_key(id));
+        for (id, local) in late {
+            if self.tracked.contains(id) {
                 continue;
             }
             match track(datapath, local) {
-                Ok(()) => {
+                // The data plane never counts the connections of a container that can forward as complete.
+                Ok(()) if datapath.has_untracked_connections(local.vni, local.address.into()) => {
                     self.tracked.insert(id.clone());
                 }
+                Ok(()) => {}
                 // The container has ended.
                 Err(_) if !namespace::is_mounted(&local.namespace) => {}
                 Err(reason) => {
@@ -44,8 +50,8 @@ impl OlderConnections {
     }
 }
 
-fn track(datapath: &Datapath, local: &ConnectedEndpoint) -> Result<(), String> {
-    let connections = namespace::run_at_path(&local.namespace, accepted_connections)
+fn track(datapath: &mut Datapath, local: &ConnectedEndpoint) -> Result<(), String> {
+    let connections = namespace::run_at_path(&local.namespace, open_connections)
         .map_err(|error| chain(&error))?
         .map_err(|error| chain(&error))?;
     datapath

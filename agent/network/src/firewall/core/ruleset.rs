@@ -201,7 +201,11 @@ table inet {TABLE} {{
 {to_gwbridge}{to_bridges}\t}}
 \tchain skep_after_snat {{
 \t\t{POSTROUTING_AFTER_SNAT}
+\t\t# Other nodes trust VXLAN from this node's address. Only this node may choose such a packet's content.
 \t\tudp dport {data_path_port} ct status snat counter drop
+\t\tudp dport {data_path_port} ct status dnat ct direction reply counter drop
+\t\t# The reply of any UDP server on another node would go to this node's VXLAN port.
+\t\tudp sport {data_path_port} ct status snat counter drop
 \t\tct status & (snat | confirmed) == snat goto skep_check_snat_port
 \t}}
 \tchain skep_filter_output {{

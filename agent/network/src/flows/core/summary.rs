@@ -391,7 +391,7 @@ fn rule_text(
         return String::new();
     };
     let owner = match reason {
-        // Isolation also closes the ingress network, and the gateway on the client's other networks.
+        // Isolation also closes the gateway on the client's other networks.
         DropReason::Isolated => network
             .filter(|network| isolation(&network.labels).is_some())
             .map_or("", |network| &network.name),

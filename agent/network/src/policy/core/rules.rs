@@ -138,16 +138,12 @@ impl Endpoint<'_> {
     /// Returns the `Workload` flags that result from the container's networks and egress rules.
     fn network_flags(&self, isolated: &IsolatedNetworks<'_>) -> u32 {
         let own = isolated.get(&self.network.network_id).map_or(0, Isolation::flag);
-        // If a container is on an isolated network or has egress rules, also isolate its endpoint on the
-        // ingress network. All tasks with published ports share that network, so the container could
-        // otherwise use it to bypass its rules.
         let by_egress = match self.workload.filter(|owner| owner.egress.is_some()) {
             Some(owner) if owner.audits_egress => Workload::ISOLATED_AUDIT,
             Some(_) => Workload::ISOLATED,
             None => 0,
         };
         let restrictions = self.container_isolation | by_egress;
-        let inherited = if self.network.ingress { restrictions } else { 0 };
         let confinement = if restrictions == 0 || self.workload.is_none_or(|owner| owner.is_gateway) {
             0
         } else if restrictions & Workload::ISOLATED != 0 {
@@ -155,7 +151,7 @@ impl Endpoint<'_> {
         } else {
             Workload::CONFINED_AUDIT
         };
-        own | inherited | confinement
+        own | confinement
     }
 }
 

@@ -1,7 +1,7 @@
 //! Handles packets from containers. Drops packets with a forged IP or MAC source, and keeps internal networks
 //! closed to the outside. `vip.rs` handles packets to a virtual IP, and `mesh.rs` handles replies to clients
-//! of published ports. This file handles packets to the outside, to the nodes' control ports, to the DNS
-//! resolver and to containers on other nodes. `multicast.rs` handles broadcast and multicast.
+//! of published ports. This file handles packets to the outside, to the DNS resolver and to other
+//! containers. `multicast.rs` handles broadcast and multicast.
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_POLICY, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
@@ -16,16 +16,13 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::{read_headers, translate};
-use crate::maps::{
-    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, NETWORKS, NODE_ADDRESSES, OWN_ADDRESSES, SOURCES,
-    control_port_be, data_port_be, probe_port_be, resolver_be, setting,
-};
+use crate::maps::{ENDPOINTS, INTERFACES, NETWORKS, OWN_ADDRESSES, SOURCES, resolver_be, setting};
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::{
-    arp, flows, gwbridge, mesh, multicast, policy, policy_leaving, port_collisions, router_containers,
-    source_ports, transmit, vip,
+    arp, flows, gwbridge, mesh, multicast, node_ports, policy, policy_leaving, port_collisions,
+    router_containers, source_ports, transmit, vip,
 };
 
 const DNS_PORT: u16 = 53;
@@ -118,7 +115,7 @@ fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 
 /// Handles a packet to the resolver's address, on any network. That address belongs to the node, so only DNS
 /// and the metrics port are allowed. Otherwise, containers could reach all ports of the node through it.
-/// Other traffic must use the node's real addresses, where the firewall and `is_for_control` apply.
+/// Other traffic must use the node's real addresses, where the firewall and `node_ports.rs` apply.
 #[inline(always)]
 fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let headers = &scratch.packet.headers;
@@ -129,9 +126,7 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         TCP => is_dns || port_be != 0 && setting(Setting::MetricsPort) == u32::from(port_be),
         _ => false,
     };
-    // The port was taken from `tuple`. In an ICMP error, `tuple` comes from the quoted packet and may have
-    // any address, so also check that its destination is the resolver.
-    if !is_open || headers.tuple.destination_be != headers.destination_be {
+    if !is_open {
         return Verdict::refuse(DropReason::NotForResolver);
     }
     // Egress rules are not checked for DNS queries, because the DNS server applies them to each name.
@@ -215,6 +210,10 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         || destination_be.address().is_link_local()
         || flags & NETWORK_SUBNETS != 0 && has_endpoint(scratch.network.vni, destination_be);
     if inside && destination_be != scratch.network.gateway_be {
+        // All tasks with a published port share the ingress network, whatever their own networks are.
+        if flags & NETWORK_INGRESS != 0 {
+            return Verdict::refuse(DropReason::IngressNetwork);
+        }
         return to_neighbour(skb, scratch);
     }
     if A::KEY_BIT == 0 && router_containers::has_next_hop(skb) {
@@ -226,13 +225,13 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if flags & NETWORK_INTERNAL != 0 {
         return Verdict::drop(DropReason::InternalNetwork);
     }
-    if is_for_control(&scratch.packet.headers) {
+    if node_ports::is_target(&scratch.packet.headers) {
         return Verdict::refuse(DropReason::ControlPort);
     }
     // Refuse packets that the host would route to another local container. Isolation must not depend on the
     // firewall, which other programs may flush.
     let ifindex = transmit::route(skb, scratch.packet.headers.source_be, destination_be);
-    if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
+    if transmit::is_container(ifindex) {
         return Verdict::refuse(DropReason::OtherNetwork);
     }
     // `ifindex` is also 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse
@@ -276,30 +275,6 @@ fn has_route_from_host<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u3
 fn has_endpoint<A: Family>(network: u32, address_be: A) -> bool {
     // SAFETY: only the entry's presence matters.
     unsafe { ENDPOINTS.get(endpoint_key(network, address_be)) }.is_some()
-}
-
-/// Whether the packet is for a port that nodes use among themselves. The VXLAN port is blocked for every
-/// destination: the packet would leave with this node's address, and other nodes trust VXLAN from that
-/// address.
-#[inline(always)]
-fn is_for_control<A: Family>(headers: &Headers<A>) -> bool {
-    let port_be = headers.tuple.destination_port_be;
-    match headers.protocol {
-        UDP if port_be == data_port_be() => true,
-        UDP if port_be == probe_port_be() => is_node(headers.destination_be),
-        TCP if port_be == control_port_be() => is_node(headers.destination_be),
-        _ => false,
-    }
-}
-
-/// Whether the address belongs to this node or to another node.
-#[inline(always)]
-fn is_node<A: Family>(address_be: A) -> bool {
-    let address = address_be.address();
-    unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
-        || unsafe { NODE_ADDRESSES.get(address) }.is_some()
-        // `LOCAL_ADDRESSES` may lack the IPv6 addresses.
-        || A::KEY_BIT != 0 && unsafe { OWN_ADDRESSES.get(address) }.is_some()
 }
 
 /// Sends the packet to another address in the same network.

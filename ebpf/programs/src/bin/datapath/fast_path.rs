@@ -15,8 +15,8 @@
 use aya_ebpf::helpers::{bpf_get_hash_recalc, bpf_ktime_get_coarse_ns};
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{
-    BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED, OVERLAY,
-    OuterHeader, Setting, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
+    Address, BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED,
+    OVERLAY, OuterHeader, Setting, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
 };
 use skep_ebpf_programs::checksum::finish;
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
@@ -24,7 +24,7 @@ use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::maps::{
-    BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, PROGRAMS, data_port_be, mesh_vni,
+    BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, OWN_ADDRESSES, PROGRAMS, data_port_be, mesh_vni,
     mesh_vni_forwarded, setting,
 };
 use crate::next_hop::Stream;
@@ -98,6 +98,17 @@ pub fn is_vxlan(context: &TcContext) -> bool {
         && frame.byte(L3 + 9) == UDP
         && !is_fragment(&frame, L3)
         && frame.u16_be(L3 + 22) == data_port_be()
+}
+
+/// Whether an IPv4 packet is for one of this node's addresses. This is a separate function to save stack.
+#[inline(never)]
+pub fn is_for_this_node(context: &TcContext) -> bool {
+    let destination = Skb::new(context.skb.skb).load::<4>(L3 + 16);
+    destination.is_ok_and(|bytes| {
+        OWN_ADDRESSES
+            .get_ptr(Address::v4(u32::from_ne_bytes(bytes)))
+            .is_some()
+    })
 }
 
 /// Whether the IPv4 header at offset `at` is that of a fragment.

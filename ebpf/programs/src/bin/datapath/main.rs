@@ -31,11 +31,13 @@ mod link_layer;
 mod liveness_echo;
 mod maps;
 mod mesh;
+mod mesh_relay;
 mod migration_passthrough;
 mod multicast;
 mod multicast_replies;
 mod neighbour;
 mod next_hop;
+mod node_ports;
 mod overlay;
 mod peer_reset;
 mod policy;
@@ -157,7 +159,10 @@ pub fn from_uplink(context: TcContext) -> i32 {
         if flags & u32::from(UPLINK_SECONDARY) == 0 && fast_path::accepts(&context) {
             verdict = fast_path::decapsulate(&context);
         }
-        return finish(&mut Skb::new(context.skb.skb), verdict);
+        // A packet for another address needs the usual checks, because the stack may route it to a container.
+        if verdict != Verdict::PASS || fast_path::is_for_this_node(&context) {
+            return finish(&mut Skb::new(context.skb.skb), verdict);
+        }
     }
     enter(&context, uplink::run, UPLINK_V6, Verdict::PASS)
 }

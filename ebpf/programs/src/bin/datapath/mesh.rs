@@ -22,9 +22,10 @@ use crate::maps::{
 use crate::scratch::{NetworkScratch, PacketScratch, ReplyScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{
-    endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
+    endpoint_key, is_container, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour,
+    to_remote_node,
 };
-use crate::{backend_row, flood_protection, flows, link_layer};
+use crate::{backend_row, flood_protection, flows, link_layer, node_ports};
 
 /// Looks up the packet's published port, and hashes its flow. Returns `false` if the port is not published.
 #[inline(always)]
@@ -91,6 +92,10 @@ global! {
 
 #[inline(always)]
 fn decide_and_execute<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
+    // A task chooses the content of its replies, and they leave with a node's address.
+    if node_ports::is_client(scratch) {
+        return Verdict::drop(DropReason::ControlPort);
+    }
     scratch.packet.read_clock();
     backend_row::choose(scratch);
     if scratch.reply.return_path != ReturnPath::Mesh {
@@ -282,7 +287,7 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     // In mode `dsr`, look up the route to the client. If the client is this node itself, there is no route,
     // and the reply returns through the entry node.
     let direct = if flags & u32::from(FLOW_DSR) != 0 {
-        route(skb, dialed_be, client_be)
+        route_to_client(skb, dialed_be, client_be)
     } else {
         0
     };
@@ -320,8 +325,6 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
             return Verdict::drop(DropReason::RewriteFailed);
         }
         to_remote_node(skb, mesh_vni(), remote)
-    } else if is_host_client {
-        to_host(skb)
     } else {
         send_to_client(skb, dialed_be, client_be)
     }
@@ -365,14 +368,14 @@ fn is_own<A: Family>(address_be: A) -> bool {
 #[inline(always)]
 pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Verdict {
     if source_be.is_host_placeholder() {
-        return to_host(skb);
+        return to_host(skb, source_be, client_be);
     }
     let Some(own) = (unsafe { OWN_ADDRESSES.get(source_be.address()) }) else {
         return Verdict::drop(DropReason::MeshReturnUnknown);
     };
     let mut ifindex = own.ifindex;
     if ifindex == 0 {
-        ifindex = route(skb, source_be, client_be);
+        ifindex = route_to_client(skb, source_be, client_be);
         if ifindex == 0 {
             return Verdict::drop(DropReason::NoRoute);
         }
@@ -382,9 +385,20 @@ pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> V
     to_neighbour(skb, ifindex)
 }
 
+/// Like [`route`], but returns 0 for a route to a local container. No client has a container's address, but
+/// another node can claim that it has.
+#[inline(always)]
+fn route_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> u32 {
+    let ifindex = route(skb, source_be, client_be);
+    if is_container(ifindex) { 0 } else { ifindex }
+}
+
 /// Delivers the packet to the node's own sockets.
 #[inline(always)]
-fn to_host(skb: &mut Skb) -> Verdict {
+fn to_host<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Verdict {
+    if is_container(route(skb, source_be, client_be)) {
+        return Verdict::drop(DropReason::OtherNetwork);
+    }
     if set_macs(skb, host_mac(), GATEWAY_MAC).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }

@@ -6,9 +6,10 @@
 use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_ENCRYPTED, ENDPOINT_POLICY, ETHERTYPE_ROUTES, ETHERTYPE_TEST,
-    FLOW_FLOATING_IP, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED,
-    MeshHeader, NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED, is_tunnel_address,
+    Address, DropReason, ENDPOINT_ENCRYPTED, ENDPOINT_INGRESS, ENDPOINT_POLICY, ETHERTYPE_ROUTES,
+    ETHERTYPE_TEST, FLOW_FLOATING_IP, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_REPLY,
+    MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED,
+    is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -24,7 +25,7 @@ use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_mesh_encrypted, to_local};
-use crate::{fast_path, flow_routes, flows, mesh, policy, router_containers, vip};
+use crate::{fast_path, flow_routes, flows, mesh, mesh_relay, policy, router_containers, vip};
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
@@ -146,6 +147,9 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
     if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (scratch.network.encrypted != 0) {
         return Verdict::drop(DropReason::EncryptionMismatch);
     }
+    if destination.flags & ENDPOINT_INGRESS != 0 {
+        return Verdict::drop(DropReason::IngressNetwork);
+    }
     let ifindex = destination.ifindex;
     let mac = destination_be.mac(destination.mac_tail);
     if ifindex == 0 {
@@ -200,9 +204,7 @@ fn from_mesh<A: Family>(
         return Verdict::drop(DropReason::Malformed);
     };
     if header.kind == MESH_REPLY {
-        let source_be = scratch.packet.headers.source_be;
-        let client_be = scratch.packet.headers.destination_be;
-        return mesh::send_to_client(skb, source_be, client_be);
+        return mesh_relay::relay(skb, scratch);
     }
     let action = match header.kind {
         MESH_FORWARD => Action::Visit,
@@ -237,7 +239,7 @@ fn from_mesh<A: Family>(
         return Verdict::drop(DropReason::FragmentUnknown);
     }
     if !mesh::find_port(scratch) {
-        return Verdict::refuse(DropReason::NoBackend);
+        return refuse_unpublished(scratch);
     }
     // A direct path does not carry the cursor's version, so a packet that took one returns with 0. The port
     // was settled then, which makes the current version the right one.
@@ -250,4 +252,19 @@ fn from_mesh<A: Family>(
         state.cursor.version = scratch.port.published.version as u16;
     }
     mesh::forward(skb, scratch)
+}
+
+/// Refuses a client's packet for a port that this node does not serve. The response must leave through
+/// another node, which checks its port (`mesh_relay.rs`). Otherwise the sender could make this node respond
+/// from any port.
+#[inline(never)]
+fn refuse_unpublished<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
+    scratch.packet.read_clock();
+    let dialed_be = scratch.packet.headers.destination_be;
+    let mesh = &scratch.mesh;
+    if mesh::exit_node(&scratch.packet, mesh.flow_flags, dialed_be, mesh.entry) == node() {
+        Verdict::drop(DropReason::NoBackend)
+    } else {
+        Verdict::refuse(DropReason::NoBackend)
+    }
 }

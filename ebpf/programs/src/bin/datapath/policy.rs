@@ -7,8 +7,8 @@
 use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    DropReason, FIN, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue, RuleKey, SEEN, Sample,
-    ViolationKey, Workload,
+    DropReason, FIN, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue,
+    RuleKey, SEEN, Sample, ViolationKey, Workload,
 };
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
@@ -24,9 +24,6 @@ use crate::multicast_replies;
 use crate::peer_reset::is_bare_reset;
 use crate::policy_rules;
 use crate::scratch::{NetworkScratch, Path, Scratch};
-
-/// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
-const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// Checks a packet between two endpoints of `scratch.network.vni`. With `is_translated`, the receiver is the
 /// destination in `scratch.packet.to`. Returns [`Verdict::UNDECIDED`] if the packet may pass.
@@ -340,14 +337,14 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
 }
 
 /// Whether the packet may belong to a connection that was opened before policy applied to the container (flag
-/// `TRACKED_LATE`). Only the container's own node knows that flag, so other nodes assume that it is set.
+/// `UNTRACKED_TCP`). Only the container's own node knows that flag, so other nodes assume that it is set.
 #[inline(always)]
 fn may_be_older<A: Family>(scratch: &Scratch<A>, decision: Decision, local: LocalEnds) -> bool {
     let policy = &scratch.policy;
     if decision.violates(DropReason::EgressRule) {
-        policy.path.destination_be == policy.path.receiver_be && policy.client.has(Workload::TRACKED_LATE)
+        policy.path.destination_be == policy.path.receiver_be && policy.client.has(Workload::UNTRACKED_TCP)
     } else {
-        !local.has_receiver() || policy.server.has(Workload::TRACKED_LATE)
+        !local.has_receiver() || policy.server.has(Workload::UNTRACKED_TCP)
     }
 }
 

@@ -5,8 +5,8 @@
 //! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_POLICY, EndpointValue, GATEWAY_MAC,
-    POLICY_OVERLAY,
+    Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_INGRESS, ENDPOINT_POLICY,
+    EndpointValue, GATEWAY_MAC, POLICY_OVERLAY,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -164,7 +164,8 @@ fn next_hop<A: Family>(
     if !is_allowed {
         return None;
     }
-    unsafe { ENDPOINTS.get(endpoint_key(network, hop_be)) }.filter(|hop| hop.kind == ENDPOINT_CONTAINER)
+    unsafe { ENDPOINTS.get(endpoint_key(network, hop_be)) }
+        .filter(|hop| hop.kind == ENDPOINT_CONTAINER && hop.flags & ENDPOINT_INGRESS == 0)
 }
 
 /// Whether the address is the endpoint's own, or in a network that the endpoint routes for.

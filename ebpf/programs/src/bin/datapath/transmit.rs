@@ -179,7 +179,12 @@ pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
 /// because other programs may flush the firewall.
 #[inline(always)]
 pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> bool {
-    let ifindex = route(skb, headers.source_be, headers.destination_be);
+    is_container(route(skb, headers.source_be, headers.destination_be))
+}
+
+/// Whether the interface leads to a local container.
+#[inline(always)]
+pub fn is_container(ifindex: u32) -> bool {
     // SAFETY: the value is not read.
     ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some()
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::lab::Lab;
 use crate::packets::{ACK, Frame, RST, SYN, TCP};
 use crate::single_packets::OUTSIDE;
-use crate::workloads::{APP, IO_TIMEOUT};
+use crate::workloads::{APP, IO_TIMEOUT, connect_from};
 
 /// A server port in the range of ephemeral ports.
 const GRPC_PORT: u16 = 50_051;
@@ -75,13 +75,10 @@ fn the_servers_sockets_reveal_a_forbidden_connection_between_high_ports() {
         set_flags(&mut lab, DB, Workload::INGRESS_RULES);
         allow(&mut lab, DB, identity(WEB), GRPC_PORT);
         lab.sync();
-        let accepted = lab.containers[DB]
-            .space
-            .run(accepted_connections)
-            .expect("sockets");
+        let accepted = lab.containers[DB].space.run(open_connections).expect("sockets");
         let servers = [IpAddr::V4(address(DB)), IpAddr::V6(address_v6(DB))];
         lab.nodes[db_node].with(|d| {
-            assert!(d.is_tracked_late(APP, servers[0]));
+            assert!(d.has_untracked_connections(APP, servers[0]));
             d.track_connections(APP, &servers, &accepted).expect("flows");
         });
         for [client, server] in &allowed {
@@ -97,6 +94,39 @@ fn the_servers_sockets_reveal_a_forbidden_connection_between_high_ports() {
                 assert_reset(client, server);
             }
         }
+    }
+}
+
+#[test]
+fn only_older_connections_get_replies_from_a_forbidden_peer() {
+    for peer_node in [0, 1] {
+        // `DB` is the peer here, and `WEB` gets a rule that allows nobody.
+        let mut lab = lab(Lab::new(2), peer_node);
+        lab.sync();
+        let listener = listen(&lab, DB_PORT);
+        let older = connect_to(&lab, WEB, &listener);
+        // The second connection gets a substitute port.
+        let colliding = [DB_VIP, address(DB)].map(|to| {
+            let stream = connect_from(&lab.containers[WEB].space, 40_000, to, DB_PORT);
+            [stream.expect("connect"), listener.accept().expect("accept").0]
+        });
+        set_flags(&mut lab, WEB, Workload::INGRESS_RULES);
+        lab.sync();
+        let open = lab.containers[WEB].space.run(open_connections).expect("sockets");
+        let own = [IpAddr::V4(address(WEB)), IpAddr::V6(address_v6(WEB))];
+        lab.nodes[0]
+            .with(|d| d.track_connections(APP, &own, &open))
+            .expect("flows");
+        lab.sync();
+        // Another node takes a substitute port for a server's, because it is not an ephemeral one.
+        let colliding = colliding.iter().filter(|_| peer_node == 0);
+        for [client, server] in older.iter().chain(colliding) {
+            transfer(server, client);
+            transfer(client, server);
+        }
+        let forged = frame(BLOG, 80, address(WEB), 40_001, TCP, ACK);
+        let refused = Some(DropReason::IngressRule);
+        assert_eq!(send(&mut lab, BLOG, &forged.bytes()), refused);
     }
 }
 

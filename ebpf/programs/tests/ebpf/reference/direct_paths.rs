@@ -75,6 +75,9 @@ impl Reference {
             None if !is_vip => return drop(DropReason::NoSuchEndpoint),
             endpoint => endpoint.and_then(|endpoint| endpoint.local),
         };
+        if self.tables.networks.iter().any(|n| n.vni == vni && n.ingress) {
+            return drop(DropReason::IngressNetwork);
+        }
         let Some(local) = local else {
             return drop(DropReason::NotLocal);
         };

@@ -37,13 +37,27 @@ impl Reference {
         let allowed = match packet.invalid_reason() {
             Some(reason) => drop(reason),
             None if is_request => self.forwarded_request(packet, segment),
-            None => vec![redirect(Redirect::Neighbour, self.uplink)],
+            None => self.relayed_reply(packet),
         };
         let tunnel = Tunnel {
             vni: MESH_VNI,
             macs: header.macs(),
         };
         Some((tunnel, allowed))
+    }
+
+    fn relayed_reply(&self, packet: &Packet) -> Allowed {
+        let flow = &packet.flow;
+        let is_published = self.tables.published.iter().any(|entry| {
+            entry.protocol.number() == flow.protocol && entry.published_port == flow.source_port
+        });
+        if packet.offset == 0 && !(is_published && flow.source == packet.source) {
+            return drop(DropReason::UnpublishedReply);
+        }
+        if packet.offset == 0 && packet.is_for_node_port() {
+            return drop(DropReason::ControlPort);
+        }
+        vec![redirect(Redirect::Neighbour, self.uplink)]
     }
 
     fn forwarded_request(&mut self, packet: &mut Packet, segment: u32) -> Allowed {
@@ -63,6 +77,7 @@ impl Reference {
             };
             let target_port = entry.target_port;
             match entry.tasks.first().map(|task| (v4(task.address), task.node)) {
+                _ if packet.is_from_node_port() => allowed.extend(drop(DropReason::ControlPort)),
                 Some((task, 1)) => {
                     self.remote_clients.insert(packet.flow.source);
                     allowed.extend(self.task(packet, task, target_port));

@@ -16,7 +16,7 @@ pub fn of(networks: &[&NetworkAssignment], name_servers: &[String]) -> Option<By
     if !networks.iter().copied().any(is_isolated) {
         return None;
     }
-    // The container's isolation extends to the ingress network, where Docker also knows other stacks' names.
+    // Docker also knows other stacks' names on the ingress network.
     let isolated = networks
         .iter()
         .filter(|network| network.ingress || is_isolated(network));
