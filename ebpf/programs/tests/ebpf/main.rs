@@ -20,6 +20,7 @@ mod forged_packets;
 mod fuzz;
 mod gwbridge;
 mod host_sockets;
+mod hostile;
 mod ipv6;
 mod lab;
 mod lifecycle;
