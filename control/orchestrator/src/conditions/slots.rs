@@ -13,8 +13,9 @@ use crate::volume_data::records::placement::DataPlacement;
 
 /// A task may take this long to start. That includes pulling its image and stopping its predecessor.
 pub const START_PERIOD: Nanos = 5 * 60 * SECOND;
-/// A slot has stopped crashing when its task has run for this long.
-const STABLE_PERIOD: Nanos = 30 * SECOND;
+/// A slot has stopped crashing when its task has run for this long, and for twice the longest time between
+/// its last crashes.
+const MIN_STABLE_PERIOD: Nanos = 30 * SECOND;
 /// The start of the error of a task whose process has never run, as in Swarm.
 const START_FAILED: &str = "starting container failed";
 
@@ -100,11 +101,11 @@ impl<'a> Slot<'a> {
     /// Returns the running task if the history has no failed one.
     pub fn last_crash(&self, now: Timestamp) -> Option<&'a Task> {
         let running = self.running()?;
-        let is_within = |at: Timestamp, period: Nanos| now.saturating_sub(at) < period;
-        let crashes = running.earlier_crashes.iter();
-        let recent = crashes.filter(|at| is_within(**at, crash_loop::WINDOW)).count();
-        let is_new = running.ran_at.is_some_and(|at| is_within(at, STABLE_PERIOD));
-        (recent >= crash_loop::MIN_CRASHES && is_new)
+        let crashes = running.earlier_crashes.last_chunk::<{ crash_loop::MIN_CRASHES }>()?;
+        let intervals = || crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
+        let stable_period = MIN_STABLE_PERIOD.max(intervals().max()?.saturating_mul(2));
+        let is_new = now.saturating_sub(running.ran_at?) < stable_period;
+        (intervals().sum::<Nanos>() < crash_loop::WINDOW && is_new)
             .then(|| self.newest(crash_loop::has_crashed).unwrap_or(running))
     }
 }

@@ -56,6 +56,19 @@ fn a_loop_is_reported_until_a_task_keeps_running() {
 }
 
 #[test]
+fn a_slow_loop_is_reported_between_its_crashes() {
+    for interval_s in [50, 140] {
+        let mut world = without_history();
+        let (wait, crash) = (format!("advance {interval_s}"), "task web.1 failed;settle");
+        run(&mut world, &[crash, &wait, crash, &wait].join(";"));
+        for step in [crash, &wait].repeat(5) {
+            assert_eq!(run(&mut world, step).len(), 1, "{interval_s} s: {step}");
+        }
+        assert_eq!(run(&mut world, &format!("{wait};advance 5")), [""; 0]);
+    }
+}
+
+#[test]
 fn a_task_that_follows_a_crash_is_not_just_starting() {
     let mut world = without_history();
     let found = run(&mut world, "advance 1;task web.1 failed;plan");
