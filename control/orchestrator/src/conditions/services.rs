@@ -7,7 +7,9 @@ use skep_model::*;
 
 use super::evidence::Evidence;
 use super::nodes::is_down;
-use super::slots::{START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots, stays_complete};
+use super::slots::{
+    START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots, start_deadline, stays_complete,
+};
 use crate::constraint::{NO_NODE, allows_node};
 use crate::health_check_errors::without_output;
 use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_run, slot_key_of};
@@ -113,16 +115,17 @@ fn lacks_tasks(
     let open = || slots.iter().filter(is_open);
     let obstacles = open().filter_map(|slot| slot.obstacle(state, now));
     let obstacle = obstacles.max_by_key(|task| (should_run(task), task.status.timestamp));
-    let oldest_start = open().filter_map(|slot| Some(slot.live()?.meta.created_at)).min();
+    let first_deadline = open().filter_map(Slot::live).map(start_deadline).min();
     let changes = service_tasks.tasks.iter().map(|task| task.meta.updated_at);
-    let since = oldest_start.unwrap_or_else(|| changes.fold(service.meta.updated_at, i64::max));
+    let last_change = changes.fold(service.meta.updated_at, i64::max);
+    let deadline = first_deadline.unwrap_or(last_change.saturating_add(START_PERIOD));
     let (reason, advice) = match (volume_on_down_node(state, service_tasks), obstacle) {
         (Some(record), _) => (
             format!("volume {} is on {}, which is down", record.name, record.hostname),
             recovery_advice(state, &record.node_id),
         ),
         (None, Some(task)) => (cause(task).to_string(), advice(name, obstacle)),
-        (None, None) if now.saturating_sub(since) < START_PERIOD => return None,
+        (None, None) if now < deadline => return None,
         (None, None) => ("still starting".to_string(), advice(name, None)),
     };
     let running = service_tasks.status.running_tasks;
@@ -257,9 +260,9 @@ fn volume_on_down_node<'a>(
 /// old task still runs.
 fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
     let served = slots.iter().filter(|slot| slot.running().is_some());
-    let task = served.filter_map(Slot::live).find(|task| {
-        task.status.state() < TaskState::Running && now.saturating_sub(task.meta.created_at) >= START_PERIOD
-    })?;
+    let task = served
+        .filter_map(Slot::live)
+        .find(|task| task.status.state() < TaskState::Running && now >= start_deadline(task))?;
     let reason = match without_output(&task.status.err) {
         "" => "a new task is still starting",
         error => error,

@@ -91,7 +91,7 @@ impl<'a> Slot<'a> {
             let record = DataPlacement::for_task(state, task).record;
             record.is_some_and(|record| has_open_move(state, &record.node_id))
         };
-        now.saturating_sub(task.meta.created_at) < START_PERIOD
+        now < start_deadline(task)
             && (task.status.state() == TaskState::Starting
                 || self.newest(is_stopping).is_some()
                 || is_moving())
@@ -101,13 +101,24 @@ impl<'a> Slot<'a> {
     /// Returns the running task if the history has no failed one.
     pub fn last_crash(&self, now: Timestamp) -> Option<&'a Task> {
         let running = self.running()?;
-        let crashes = running.earlier_crashes.last_chunk::<{ crash_loop::MIN_CRASHES }>()?;
+        let crashes = running
+            .earlier_crashes
+            .last_chunk::<{ crash_loop::MIN_CRASHES }>()?;
         let intervals = || crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
         let stable_period = MIN_STABLE_PERIOD.max(intervals().max()?.saturating_mul(2));
         let is_new = now.saturating_sub(running.ran_at?) < stable_period;
         (intervals().sum::<Nanos>() < crash_loop::WINDOW && is_new)
             .then(|| self.newest(crash_loop::has_crashed).unwrap_or(running))
     }
+}
+
+/// The time by which the task should run. A task that waits for its health check also gets the check's start
+/// period. The managers know that period only if the service sets it.
+pub fn start_deadline(task: &Task) -> Timestamp {
+    let check = task.spec.container.healthcheck.as_ref();
+    let check = check.filter(|_| task.status.state() == TaskState::Starting);
+    let period = START_PERIOD.saturating_add(check.map_or(0, |check| check.start_period));
+    task.meta.created_at.saturating_add(period)
 }
 
 /// Whether volumes are about to leave the node.

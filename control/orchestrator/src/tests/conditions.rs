@@ -6,6 +6,7 @@ mod dsr;
 mod floating_ips;
 mod missing_evidence;
 mod no_task;
+mod quiet;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

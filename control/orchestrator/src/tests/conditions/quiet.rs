@@ -1,0 +1,27 @@
+//! Tests that what a user has planned is not reported as a problem.
+
+use super::*;
+
+#[test]
+fn a_task_is_starting_during_the_start_period_of_its_health_check() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 1;plan");
+    let mut task = Task::clone(swarm.world.state.tasks.values().next().unwrap());
+    task.spec.container.healthcheck = Some(HealthConfig {
+        start_period: 1200 * SECOND,
+        ..HealthConfig::default()
+    });
+    swarm.run("advance 1490");
+    // An image pull does not get the start period.
+    for (state, expected) in [
+        (TaskState::Preparing, "failing"),
+        (TaskState::Starting, "starting"),
+    ] {
+        task.status.state = state.into();
+        let stored = Arc::new(task.clone());
+        swarm.world.state.tasks.insert(task.id.clone(), stored);
+        assert_eq!(swarm.states("service"), [expected]);
+    }
+    swarm.run("advance 10");
+    assert_eq!(swarm.states("service"), ["failing"]);
+}
