@@ -10,9 +10,10 @@ use skep_model::*;
 
 use super::claims;
 use super::evidence::Evidence;
-use crate::state::{ClusterState, node_name};
+use crate::state::{By, ClusterState, node_name, should_run};
 use crate::swarm_summary::{self, members, quorum};
 use crate::volume::replication::failover::recovery_advice;
+use crate::volume_data::records::placement::DataPlacement;
 
 /// A disk counts as nearly full when its free space is below both `size / DISK_FREE_DIVISOR` and
 /// [`DISK_MIN_FREE_BYTES`].
@@ -25,10 +26,31 @@ pub fn is_down(node: &Node) -> bool {
     [NodeState::Down, NodeState::Disconnected].contains(&node.state())
 }
 
+/// The nodes that have a condition. A user may switch off a drained node if nothing depends on it.
+fn in_service(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    let is_drained = |node: &Node| node.spec.availability() == Availability::Drain;
+    members(state).filter(move |node| !is_down(node) || !is_drained(node) || is_needed(state, node))
+}
+
+/// Whether the swarm depends on a drained node.
+fn is_needed(state: &ClusterState, node: &Node) -> bool {
+    let waits_for_node = |task: &Task| {
+        let record = || DataPlacement::for_task(state, task).record;
+        should_run(task) && task.node_id.is_empty() && record().is_some_and(|data| data.node_id == node.id)
+    };
+    node.raft_id != 0
+        || node.imported_role.is_some()
+        || (state.floating_ips.values()).any(|address| address.observers.contains(&node.index))
+        || (state.volume_leases.values()).any(|lease| lease.witnesses.contains(&node.id))
+        || (state.volume_replications.values()).any(|replication| replication.to == node.id)
+        || state.volumes.by(By::Node, &node.id).next().is_some()
+            && state.tasks.values().any(|task| waits_for_node(task))
+}
+
 pub fn nodes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
     let all =
-        members(state).map(|node| condition(state, node, now).with_findings(claims::refused(node), now));
+        in_service(state).map(|node| condition(state, node, now).with_findings(claims::refused(node), now));
     all.collect()
 }
 
@@ -78,7 +100,7 @@ pub fn disks(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         let full = description.and_then(|description| description.full_disk.as_ref());
         condition.with_findings(full.map(|disk| disk_finding(name, disk)), now)
     };
-    members(state).map(of_node).collect()
+    in_service(state).map(of_node).collect()
 }
 
 /// Returns the fullest of a node's disks if it is nearly full. The keys are directories on the disks.

@@ -25,3 +25,16 @@ fn a_task_is_starting_during_the_start_period_of_its_health_check() {
     swarm.run("advance 10");
     assert_eq!(swarm.states("service"), ["failing"]);
 }
+
+#[test]
+fn a_drained_node_may_be_off_unless_it_is_needed() {
+    let is_reported = |prepare: Step| {
+        let mut swarm = Swarm::new();
+        prepare(&mut swarm);
+        swarm.run("node drain n1;settle;node down n1;plan");
+        swarm.texts().contains(&"node n1 is down".to_string())
+    };
+    assert!(!is_reported(|s| s.run("service create web --replicas 2;settle")));
+    assert!(is_reported(|s| s.node("n1").raft_id = 2), "a manager");
+    assert!(is_reported(|s| s.world = saved()), "a task waits for its volume");
+}
