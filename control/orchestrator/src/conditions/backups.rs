@@ -3,7 +3,7 @@
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
-use skep_model::{BackupRepository, Node, SECOND, Timestamp, VolumeRecord};
+use skep_model::{BackupRepository, Node, SECOND, ServiceSpec, Timestamp, VolumeRecord};
 
 use super::evidence::Evidence;
 use crate::duration_format::format_age;
@@ -11,14 +11,16 @@ use crate::state::{ClusterState, node_name};
 use crate::swarm_summary::members;
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};
 use crate::volume::backups::schedule;
+use crate::volume_data::backup_labels::{BACKUP, OFF};
 use crate::volume_data::local_volumes::record;
 use crate::volume_data::records::candidates::node_reference;
 
 pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let Some(repository) = &state.backup_repository else {
-        return Vec::new();
-    };
     let now = evidence.time();
+    let Some(repository) = &state.backup_repository else {
+        let specs = state.services.values().map(|service| &service.spec);
+        return specs.filter_map(|spec| without_repository(spec, now)).collect();
+    };
     let mut all = Vec::new();
     for node in members(state) {
         for group in Policy::for_node(state, &node.id).groups {
@@ -28,6 +30,22 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let problems = [password_is_unconfirmed(repository), prune_failed(repository)];
     all.push(Condition::working("swarm", now).with_findings(problems.into_iter().flatten(), now));
     all
+}
+
+/// Reports a service whose label asks for backups.
+fn without_repository(spec: &ServiceSpec, now: Timestamp) -> Option<Condition> {
+    let value = spec.labels.get(BACKUP).filter(|value| *value != OFF)?;
+    let name = &spec.name;
+    let text = format!("service {name} has the label {BACKUP}={value}, but there is no backup repository");
+    let advice = Advice::new(
+        "set a repository, or remove the label",
+        "skep volume backup on --help",
+    );
+    Some(Condition::failing(
+        name,
+        Finding::warning("volume-backup", text, advice),
+        now,
+    ))
 }
 
 /// A backup fails if the last attempt failed, or if the next backup is long overdue.

@@ -319,6 +319,15 @@ fn a_node_that_has_not_reported_leaves_its_objects_unknown() {
 }
 
 #[test]
+fn a_backup_label_without_a_repository_is_reported() {
+    for (value, expected) in [("@hourly", 1), ("on", 1), ("off", 0)] {
+        let mut swarm = Swarm::new();
+        swarm.label("skep.volume.backup", value);
+        assert_eq!(swarm.states("backup"), ["failing"].repeat(expected), "{value}");
+    }
+}
+
+#[test]
 fn an_alert_channel_is_starting_until_its_first_message() {
     let mut swarm = Swarm::new();
     swarm.evidence.alert_channel = Some(AlertChannel::default());
