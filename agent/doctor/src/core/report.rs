@@ -41,6 +41,12 @@ pub fn sort_and_filter(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Fi
             && finding.ports.iter().all(|port| closed.contains(port))
     };
     findings.retain(|finding| !is_explained(finding));
+    // `skep status` refers to the doctor when this node's network does not come up.
+    for finding in findings.iter_mut().filter(|finding| finding.id == "network") {
+        if finding.advice.command.ends_with("skep doctor") {
+            finding.advice.command = "journalctl -u skep -n 50".to_string();
+        }
+    }
     findings
 }
 
@@ -97,6 +103,15 @@ mod tests {
             .map(|finding| finding.id)
             .collect();
         assert_eq!(shown, ["docker-swarm", "disk", "agent", "network"]);
+    }
+
+    #[test]
+    fn the_doctor_refers_to_itself_only_for_other_nodes() {
+        let advice = skep_model::api::advice::Advice::run("sudo skep doctor");
+        let found = ["network", "node"].map(|id| Finding::error(id, id, advice.clone()));
+        let shown = sort_and_filter(found.to_vec(), &[]);
+        let commands = Vec::from_iter(shown.iter().map(|finding| finding.advice.command.as_str()));
+        assert_eq!(commands, ["journalctl -u skep -n 50", "sudo skep doctor"]);
     }
 
     #[test]
