@@ -15,7 +15,8 @@ pub fn failed_step_leaves_no_other_step_stale(fixture: &Fixture) -> Result<()> {
     // The agent cannot create its VXLAN device again while another device has the port.
     fixture.sh("ip link add squatter type vxlan id 9 dstport 4789 && ip link del skep-vx")?;
     let during_failure = check_during_failure(fixture);
-    fixture.sh("ip link del squatter")?;
+    // The agent itself removes a device that Docker Swarm left behind.
+    fixture.sh("ip link set squatter name vx-001000-abcde")?;
     during_failure?;
 
     until("the index is applied", DEFAULT_TIMEOUT, || {

@@ -90,12 +90,17 @@ impl Links {
             .links
             .iter()
             .filter(|link| ![VXLAN_NAME, TUNNEL_NAME].contains(&link.name.as_str()))
-            .find(|link| link.vxlan.is_some_and(|vxlan| vxlan.port == port));
-        if let Some(conflicting) = conflicting {
-            return Err(LinkError::PortTaken {
-                name: conflicting.name.clone(),
-                port,
-            });
+            .filter(|link| link.vxlan.is_some_and(|vxlan| vxlan.port == port));
+        for link in conflicting {
+            if !is_left_by_swarm(link) {
+                let name = link.name.clone();
+                return Err(LinkError::PortTaken { name, port });
+            }
+            tracing::info!(
+                device = link.name,
+                "removing a VXLAN device that Docker Swarm left behind"
+            );
+            self.remove(&link.name).await?;
         }
         if let Some(ours) = snapshot.by_name(VXLAN_NAME) {
             if ours.vxlan == Some(Vxlan { port, external: true }) {
@@ -137,6 +142,16 @@ impl Links {
         self.remove(HOST_NAME).await?;
         vxlan.and(tunnel)
     }
+}
+
+/// Whether the VXLAN device is a leftover of Docker's overlay driver. That driver names its devices
+/// `vx-VNI-NETWORK`, with six hex digits for the VNI, and sets them up only in their network's namespace.
+fn is_left_by_swarm(link: &Link) -> bool {
+    let vni = link
+        .name
+        .strip_prefix("vx-")
+        .and_then(|rest| rest.split_once('-'));
+    !link.up && vni.is_some_and(|(vni, _)| vni.len() == 6 && vni.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 pub(super) fn set_node_sysctls() -> Result<(), LinkError> {
