@@ -18,7 +18,7 @@ use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, is_job, mode_of, node_name, replicas_of};
 
-use self::desired::{DesiredState, docker_node};
+use self::desired::{DesiredState, docker_node, keep_volume_names};
 pub use self::normalized::is_held;
 use self::normalized::{
     Dependency, NormalizedState, comparable, is_same_network, stopped, with_hold_constraint,
@@ -202,7 +202,7 @@ impl Comparison<'_> {
     ///
     /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker
     /// cannot update those. Jobs are recreated too, because every update runs a job again.
-    fn reconcile_service(&mut self, spec: ServiceSpec, existing: Option<&ServiceSpec>, must_stop: bool) {
+    fn reconcile_service(&mut self, mut spec: ServiceSpec, existing: Option<&ServiceSpec>, must_stop: bool) {
         let exists = self.exists(&format!("service {}", spec.name));
         let mut originals = self.docker.services.iter();
         let has_old_list = originals.any(|old| old.spec.name == spec.name && !old.spec.networks.is_empty());
@@ -211,6 +211,9 @@ impl Comparison<'_> {
             .filter(|existing| mode_of(existing) == mode_of(&spec) && !is_job(existing) && !has_old_list)
         else {
             steps.extend(exists.then(|| Step::RemoveService(spec.name.clone())));
+            if let Some(id) = self.desired.service_ids.get(&spec.name) {
+                keep_volume_names(&mut spec, id, &mut self.difference.notes);
+            }
             steps.push(Step::CreateService(spec));
             return;
         };

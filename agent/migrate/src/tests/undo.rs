@@ -199,6 +199,27 @@ fn a_service_stays_with_its_volume_and_its_node() {
 }
 
 #[test]
+fn a_service_with_a_new_id_keeps_the_volumes_that_are_named_after_its_old_one() {
+    let (mut skep, mut old) = both("one");
+    let template = "db-{{ .Service.ID }}-{{.Task.Slot}}";
+    service(&mut skep, "db").spec.task.container.mounts[0].source = template.to_string();
+    let source = |old: &OldSwarm| {
+        written(&all(&skep, old), "db").task.container.mounts[0]
+            .source
+            .clone()
+    };
+    assert_eq!(source(&old), template);
+    remove_from_docker(&mut old, "db");
+    let id = &skep.service_named("db").unwrap().id;
+    assert_eq!(source(&old), format!("db-{id}-{}", "{{.Task.Slot}}"));
+    assert!(
+        all(&skep, &old)
+            .summary()
+            .contains("service db: it gets a new id")
+    );
+}
+
+#[test]
 fn a_loopback_port_is_reported_as_closed() {
     let (mut skep, old) = both("one");
     let mut blog = service(&mut skep, "blog_app");

@@ -34,6 +34,8 @@ pub struct DesiredState {
     /// The running services with a limited restart policy. Docker may not replace their stopped tasks, and
     /// counts a replacement as a restart attempt.
     pub non_restarting: BTreeSet<String>,
+    /// The id that each service has in Skep, by name.
+    pub service_ids: BTreeMap<String, ServiceId>,
 }
 
 impl DesiredState {
@@ -71,6 +73,10 @@ impl DesiredState {
                 map_node_ids(skep, docker, spec);
                 pin_to_data(skep, docker, service, spec, notes);
                 remove_migration_labels(spec, current);
+                if docker.services.iter().all(|other| other.id != service.id) {
+                    keep_volume_names(spec, &service.id, notes);
+                }
+                desired.service_ids.insert(spec.name.clone(), service.id.clone());
                 desired.classify(skep, service);
             }
         }
@@ -172,6 +178,27 @@ pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
     let named = node_named(docker, node_name(node));
     let is_up = |candidate: &&Node| candidate.state() != NodeState::Down;
     same.filter(is_up).or(named.filter(is_up)).or(same).or(named)
+}
+
+/// Replaces `{{.Service.ID}}` in the mounts' sources with the id that the service had. Call this if Docker gives
+/// the service a new id, because it would then start on new, empty volumes.
+pub fn keep_volume_names(spec: &mut ServiceSpec, id: &ServiceId, notes: &mut Notes) {
+    for mount in &mut spec.task.container.mounts {
+        let expand = |part: &str| match part.split_once("{{") {
+            Some((text, action)) if action.trim_matches([' ', '-', '}']) == ".Service.ID" => {
+                format!("{text}{id}")
+            }
+            _ => part.to_string(),
+        };
+        let source = String::from_iter(mount.source.split_inclusive("}}").map(expand));
+        if source != mount.source {
+            notes.differences.push(format!(
+                "service {}: it gets a new id, so it mounts {source} at {} by that name. Put that into your stack file",
+                spec.name, mount.target
+            ));
+            mount.source = source;
+        }
+    }
 }
 
 /// Removes the labels that `--no-affinity` has added. They mean nothing to Docker, and are no change of the

@@ -258,7 +258,11 @@ impl Migrator {
                     Some(_) => {}
                     None => self.admit(&observed, backup, host).await?,
                 }
-                bail!("{} is not ready in Skep's swarm", host.name)
+                let reasons = [status.error_state.as_str(), node.map_or("", |node| &node.message)];
+                match reasons.into_iter().find(|reason| !reason.is_empty()) {
+                    Some(reason) => bail!("{} is not ready in Skep's swarm: {reason}", host.name),
+                    None => bail!("{} is not ready in Skep's swarm", host.name),
+                }
             })
             .await?;
         }
