@@ -4,17 +4,20 @@
 //! - `local/marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares
 //!   them with the managers' record.
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
-//! - `removal.rs` tells the managers of `docker volume rm`.
+//! - `removal.rs` tells the managers of `docker volume rm`. `seen_volumes.rs` tells a volume that was removed
+//!   from one whose disk may not be mounted.
 //! - `choose_command.rs` serves `skep volume choose` on a manager.
 
 pub mod choose_command;
 pub mod prepare;
 pub mod removal;
+mod seen_volumes;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_common::blocking::{blocking, in_place};
 use skep_host::error_format::chain;
 use skep_model::desired_state::{DesiredState, Statuses};
@@ -26,6 +29,7 @@ use skep_orchestrator::volume_data::records::verify_on_node::{self, Step};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until};
 
+use self::seen_volumes::SeenVolumes;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
@@ -56,6 +60,7 @@ pub async fn run(context: NodeContext) {
         store: Store::new(&context),
         context,
         data_root: OnceCell::new(),
+        seen: Mutex::default(),
     };
     report_loop(&node, desired, statuses).await;
 }
@@ -169,6 +174,7 @@ struct Node {
     store: Store,
     context: NodeContext,
     data_root: OnceCell<PathBuf>,
+    seen: Mutex<SeenVolumes>,
 }
 
 impl Node {
@@ -181,7 +187,7 @@ impl Node {
         if assignment.state() == VolumeState::External && !self.store.may_be_local(name).await? {
             return Ok(VolumeState::External);
         }
-        let disk = match crate::local::verify::inspect(&self.store, name).await? {
+        let mut disk = match crate::local::verify::inspect(&self.store, name).await? {
             Ok(disk) => disk,
             Err(error) => {
                 if assignment.state() != VolumeState::Unreadable {
@@ -190,15 +196,26 @@ impl Node {
                 return Ok(VolumeState::Unreadable);
             }
         };
-        if assignment.source() == VolumeSource::Existing
-            && verify_on_node::step(assignment, &disk) == Step::Mark
-        {
-            match crate::local::verify::mark(&self.store, assignment.expected.clone()).await {
+        disk.was_seen = self.seen.lock().contains(&assignment.expected.id);
+        let state = verify_on_node::state(assignment, &disk);
+        if disk.exists && state != VolumeState::Absent {
+            self.seen.lock().insert(&assignment.expected.id);
+        }
+        let marker = match verify_on_node::step(assignment, &disk) {
+            Step::Mark if assignment.source() == VolumeSource::Existing => {
+                Some(verify_on_node::marker(assignment, &disk))
+            }
+            // The data has moved to another directory, such as a new disk. The marker must record that one.
+            Step::Use if disk.is_other_dir && disk.has_data => disk.marker,
+            _ => None,
+        };
+        if let Some(marker) = marker {
+            match crate::local::verify::mark(&self.store, marker).await {
                 Ok(()) => return Ok(VolumeState::InPlace),
                 Err(error) => tracing::warn!(volume = name, error = error.text, "cannot mark a volume"),
             }
         }
-        Ok(verify_on_node::state(assignment, &disk))
+        Ok(state)
     }
 
     /// Drops the markers of unassigned volumes that Docker does not know, for example because their disk was
@@ -223,6 +240,7 @@ impl Node {
 #[async_trait]
 impl Host for Node {
     async fn scan(&self, assignments: &Assignments) -> Result<ReportVolumes, VolumeError> {
+        self.seen.lock().refresh(&self.store.engine, assignments)?;
         let mut statuses = Vec::new();
         for assignment in assignments.volumes.values() {
             statuses.push(VolumeStatus {

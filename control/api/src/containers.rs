@@ -287,11 +287,12 @@ pub async fn attach(
         let local_networks = known_networks(api.daemon.as_ref());
         let overlay = local_networks.find_exact(&endpoint.network);
         let name = overlay.map_or(endpoint.network.clone(), |overlay| overlay.name.clone());
-        if overlay.is_some_and(|overlay| !overlay.attachable) {
+        if let Some(overlay) = overlay.filter(|overlay| !overlay.attachable) {
+            let refusal = skep_orchestrator::errors::not_attachable(&name, &overlay.labels);
             return Err(api_error(
                 StatusCode::FORBIDDEN,
                 format!(
-                    "Could not attach to network {name}: rpc error: code = PermissionDenied desc = network {name} not manually attachable"
+                    "Could not attach to network {name}: rpc error: code = PermissionDenied desc = {refusal}"
                 ),
             ));
         }

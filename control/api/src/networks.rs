@@ -16,8 +16,8 @@ use skep_common::chain;
 use skep_manager::Manager;
 use skep_model::id::object_id;
 use skep_model::{
-    Change, Code, CreateNetwork, NetworkAssignment, NetworkId, NetworkSpec, OVERLAY, RemoveNetwork,
-    predefined_name,
+    Change, Code, CreateNetwork, MakeAttachable, NetworkAssignment, NetworkId, NetworkSpec, OVERLAY,
+    RemoveNetwork, predefined_name,
 };
 use skep_orchestrator::labels::{self, Scope};
 use skep_orchestrator::network::policy;
@@ -27,7 +27,7 @@ use crate::core::dto::addresses::trim_gateways;
 use crate::core::dto::network::{driver_name, inspect as network_dto};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
-use crate::core::{engine_compat, unsupported};
+use crate::core::{engine_compat, name_lookup, unsupported};
 use crate::daemon::ApiError;
 use crate::io::engine::read_json_response;
 use crate::overlay_lookup::{
@@ -250,4 +250,14 @@ async fn remove_overlay(api: &Api, id: &NetworkId) -> ApiResult {
         .propose(Change::RemoveNetwork(RemoveNetwork { id: id.clone() }))
         .await?;
     empty(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/networks/NAME/attachable`.
+pub async fn make_attachable(api: &Api, reference: &str) -> ApiResult {
+    let (manager, state) = api.fresh_state().await?;
+    let id = name_lookup::network(&state, reference)?.id.clone();
+    manager
+        .propose(Change::MakeAttachable(MakeAttachable { id }))
+        .await?;
+    ok(&json!({}))
 }

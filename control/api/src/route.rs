@@ -83,6 +83,9 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "policy"]) => policy::list(api).await,
         ("GET", ["skep", "policy", "egress"]) => policy::egress(api).await,
         ("POST", ["skep", "policy", "egress"]) => policy::set_egress(api, call.request.into_body()).await,
+        ("POST", ["skep", "networks", reference, "attachable"]) => {
+            networks::make_attachable(api, reference).await
+        }
         ("POST", ["skep", "networks", reference, "isolation"]) => {
             policy::isolate(api, reference, call.request.into_body()).await
         }

@@ -26,6 +26,7 @@ use crate::core::query::Query;
 use crate::core::version::ApiVersion;
 use crate::core::{image_name, name_generator, name_lookup, unsupported, versioned_options};
 use crate::daemon::ApiError;
+use crate::events::now;
 use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
     lookup, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
@@ -118,7 +119,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     let mut response = json!({"ID": id});
     let mut warnings = check::service::warnings(&spec);
     let state = manager.state().borrow().clone();
-    warnings.extend(deploy_warnings::warnings(&state, &spec));
+    warnings.extend(deploy_warnings::warnings(&state, &spec, now()));
     warnings.extend(unmatched_peers::warning(&state, &spec));
     if !warnings.is_empty() {
         response["Warnings"] = json!(warnings);
@@ -173,7 +174,11 @@ pub async fn update(
     if let Some(restored) = restored {
         warnings.extend(revisions::rollback_warnings(&state, restored));
     }
-    warnings.extend(deploy_warnings::warnings(&state, restored.unwrap_or(&spec)));
+    warnings.extend(deploy_warnings::warnings(
+        &state,
+        restored.unwrap_or(&spec),
+        now(),
+    ));
     warnings.extend(unmatched_peers::warning(&state, restored.unwrap_or(&spec)));
     warnings.extend(image_warning);
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());

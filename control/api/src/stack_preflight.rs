@@ -191,17 +191,19 @@ pub async fn volumes(api: &Api) -> ApiResult {
     let (unused, used) = tokio::join!(client.get_from_all(&paths[0]), client.get_from_all(&paths[1]));
     let mut volumes = Vec::new();
     let mut unreachable = BTreeSet::new();
+    let recorded = state.volumes.values().filter(|record| {
+        lookup::is_protected(&state, record) || record.has_data() && !lookup::is_gone(&state, record)
+    });
+    let mut known_names = BTreeSet::from_iter(recorded.map(|record| record.name.clone()));
     for ((responses, silent), is_in_use) in [(unused, false), (used, true)] {
         unreachable.extend(silent);
         for (node, response) in responses {
-            let unrecorded = decode::<EngineVolumes>(response)?
-                .volumes
-                .into_iter()
-                .filter(|volume| {
-                    let is_recorded =
-                        local_volumes::named(&state, &volume.name).any(|record| record.has_data());
-                    volume.driver == "local" && volume.options.is_empty() && !is_recorded
-                });
+            let found = decode::<EngineVolumes>(response)?.volumes;
+            known_names.extend(found.iter().map(|volume| volume.name.clone()));
+            let unrecorded = found.into_iter().filter(|volume| {
+                let is_recorded = local_volumes::named(&state, &volume.name).any(|record| record.has_data());
+                volume.driver == "local" && volume.options.is_empty() && !is_recorded
+            });
             volumes.extend(unrecorded.map(|volume| UnrecordedVolume {
                 name: volume.name,
                 node: node_name(node).to_string(),
@@ -212,6 +214,7 @@ pub async fn volumes(api: &Api) -> ApiResult {
     }
     ok(&UnrecordedVolumes {
         volumes,
+        known_names,
         unreachable: unreachable.into_iter().collect(),
     })
 }

@@ -48,7 +48,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 35, 37, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 80"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 35, 37, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 80"
     )]
     pub change: Option<Change>,
     /// The idempotency key, which distinguishes a retried command from a new command with the same content.
@@ -100,6 +100,8 @@ pub enum Change {
     RemoveNetwork(RemoveNetwork),
     #[prost(message, tag = "80")]
     IsolateNetwork(IsolateNetwork),
+    #[prost(message, tag = "72")]
+    MakeAttachable(MakeAttachable),
     #[prost(message, tag = "13")]
     PlanTasks(PlanTasks),
     #[prost(message, tag = "14")]

@@ -1,15 +1,18 @@
-//! Labels that survive deployments. `skep migrate` sets labels that a service's stack file does not have, so
-//! the next deployment would remove them. A second label, with the suffix `.keep`, prevents that.
+//! Labels that survive deployments. `skep migrate` and Skep's advice set labels that a service's stack file
+//! does not have, so the next deployment would remove them. A second label, with the suffix `.keep`, prevents
+//! that.
 
 use crate::{Labels, allow_list};
 
 /// If this label is true, an update that omits `skep.volume.affinity` keeps it.
 pub const KEEP_AFFINITY_LABEL: &str = "skep.volume.affinity.keep";
+/// If this label is true, an update that omits `skep.volume.shared` keeps it.
+pub const KEEP_SHARED_LABEL: &str = "skep.volume.shared.keep";
 
 /// Copies each kept label, and its keep label, from a service's `old` labels to the `new` labels of an
 /// update. Copies neither if `new` has one of the two.
 pub fn carry_over(old: &Labels, new: &mut Labels) {
-    for keep_key in [allow_list::KEEP_LABEL, KEEP_AFFINITY_LABEL] {
+    for keep_key in [allow_list::KEEP_LABEL, KEEP_AFFINITY_LABEL, KEEP_SHARED_LABEL] {
         let key = keep_key.trim_end_matches(".keep");
         let keys = [key, keep_key];
         let should_keep = old.get(keep_key).is_some_and(|keep| keep == "true") && old.contains_key(key);
@@ -40,6 +43,7 @@ mod tests {
         for (key, keep_key) in [
             (allow_list::LABEL, allow_list::KEEP_LABEL),
             ("skep.volume.affinity", KEEP_AFFINITY_LABEL),
+            ("skep.volume.shared", KEEP_SHARED_LABEL),
         ] {
             let kept = labels(&[(key, "old"), (keep_key, "true")]);
             assert_eq!(updated(&kept, Labels::new()), kept);

@@ -65,6 +65,7 @@ pub mod volume_inventory;
 pub mod volume_move;
 pub mod volume_record;
 pub mod volume_replication;
+pub mod volume_writer;
 
 pub use address::*;
 pub use assignment::*;

@@ -92,6 +92,13 @@ pub struct VolumeRecord {
     /// The highest [`VolumeMarker::version`] that the volume's node has reported. A new generation keeps it.
     #[prost(uint64, tag = "21")]
     pub version: u64,
+    /// The host name of the node with the earlier data, if a pinned slot started on this volume without that
+    /// data. Cleared when a user confirms or replaces the volume's data.
+    #[prost(string, optional, tag = "22")]
+    pub earlier_host: Option<String>,
+    /// When a pinned task that writes to the volume last started.
+    #[prost(int64, tag = "23")]
+    pub last_started_at: Timestamp,
 }
 
 enum_accessors!(VolumeRecord {
@@ -108,6 +115,7 @@ impl VolumeRecord {
             generation: self.generation,
             version: self.version,
             is_restored: false,
+            is_resumed: false,
         }
     }
 
@@ -147,7 +155,7 @@ pub enum VolumeState {
     Unknown = 0,
     /// The data has the expected marker.
     InPlace = 1,
-    /// There is no data, and no valid marker.
+    /// There is no data, and no valid marker. Any earlier data is gone.
     Missing = 2,
     /// The data has no marker of this volume.
     Unmarked = 3,
@@ -157,6 +165,8 @@ pub enum VolumeState {
     Unreadable = 5,
     /// The data is not on the node, as with an NFS volume.
     External = 6,
+    /// The data is not there, and is not known to be gone. Its disk may not be mounted.
+    Absent = 7,
 }
 
 impl VolumeState {
@@ -164,7 +174,7 @@ impl VolumeState {
     pub fn is_unavailable(self) -> bool {
         matches!(
             self,
-            Self::Missing | Self::Unmarked | Self::Mismatch | Self::Unreadable
+            Self::Missing | Self::Absent | Self::Unmarked | Self::Mismatch | Self::Unreadable
         )
     }
 }
@@ -190,6 +200,9 @@ pub struct VolumeMarker {
     /// Whether this generation was restored from a backup.
     #[prost(bool, tag = "5")]
     pub is_restored: bool,
+    /// Whether this generation continues the data of [`VolumeRecord::resumes`].
+    #[prost(bool, tag = "6")]
+    pub is_resumed: bool,
 }
 
 impl VolumeMarker {
@@ -267,6 +280,9 @@ pub struct VolumeAssignment {
     /// state until this field matches it.
     #[prost(message, required, tag = "7")]
     pub state: OpenEnum<VolumeState>,
+    /// See [`VolumeRecord::is_established`].
+    #[prost(bool, tag = "8")]
+    pub is_established: bool,
 }
 
 enum_accessors!(VolumeAssignment {

@@ -100,6 +100,7 @@ impl ClusterState {
             Change::RemoveService(c) => service::remove(self, at, c).inspect(|_| collect_volumes(self)),
             Change::CreateNetwork(c) => network::create(self, at, c),
             Change::RemoveNetwork(c) => network::remove(self, at, c),
+            Change::MakeAttachable(c) => network::make_attachable(self, at, c),
             Change::IsolateNetwork(c) => network::isolate(self, at, c),
             Change::PlanTasks(c) => task::plan(self, at, c),
             Change::ReportTasks(c) => task::report(self, at, c),

@@ -13,6 +13,7 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::RemoveService(c) => format!("remove service {}", c.id),
         Change::CreateNetwork(c) => format!("create network {}", c.spec.name),
         Change::RemoveNetwork(c) => format!("remove network {}", c.id),
+        Change::MakeAttachable(c) => format!("make network {} attachable", c.id),
         Change::IsolateNetwork(c) => format!("change the isolation of network {}", c.id),
         Change::CreateSecretOrConfig(c) => format!("create {} {}", c.kind().as_str(), c.spec.name),
         Change::UpdateSecretOrConfig(c) => format!("update {} {}", c.kind().as_str(), c.id),

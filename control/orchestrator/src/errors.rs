@@ -35,3 +35,12 @@ pub fn name_conflict(kind: &str, name: &str) -> Rejection {
 pub fn duplicate(kind: &str, name: &str) -> Rejection {
     refuse(Code::AlreadyExists, format!("{kind} {name} already exists"))
 }
+
+/// Swarm's refusal of a plain container on a network. For a stack's network, the text also names the fix.
+pub fn not_attachable(network: &str, labels: &skep_model::Labels) -> String {
+    let advice = match labels.contains_key(skep_model::STACK_LABEL) {
+        true => ": give it 'attachable: true' in its Compose file, and run 'skep stack deploy'",
+        false => "",
+    };
+    format!("network {network} not manually attachable{advice}")
+}

@@ -39,6 +39,7 @@ fn required_level(change: &Change) -> u32 {
         | Change::CreateNetwork(_)
         | Change::RemoveNetwork(_)
         | Change::IsolateNetwork(_)
+        | Change::MakeAttachable(_)
         | Change::PlanTasks(_)
         | Change::ReportTasks(_)
         | Change::CreateAttachment(_)

@@ -83,6 +83,9 @@ impl Indexed for Service {
         if let Some(group) = placement_labels::group(&self.spec) {
             keys.extend([key(By::Group, group), key(By::Group, "")]);
         }
+        let mounts = self.spec.task.container.mounts.iter();
+        let written = mounts.filter(|mount| !mount.read_only && !mount.source.is_empty());
+        keys.extend(written.map(|mount| key(By::Writes, &mount.source)));
         keys.extend(mark(By::Policy, policy::count_rules(&self.spec) > 0));
         keys.extend(mark(By::Rebalanced, placement_labels::is_rebalanced(self)));
         keys
@@ -141,7 +144,9 @@ impl Indexed for VolumeRecord {
             && self.backup.is_none()
             && !self.has_unrecorded_backups;
         keys.extend(mark(By::Collectable, has_nothing));
-        let is_notable = self.restored.is_some() || self.is_unverified && !self.replicas.is_empty();
+        let is_notable = self.restored.is_some()
+            || self.earlier_host.is_some()
+            || self.is_unverified && !self.replicas.is_empty();
         keys.extend(mark(By::Notable, is_notable));
         keys.extend(mark(By::Moved, !self.previous_nodes.is_empty()));
         keys

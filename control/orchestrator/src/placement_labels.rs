@@ -15,6 +15,9 @@ const STRATEGY_LABEL: &str = "skep.placement.strategy";
 const REBALANCE_LABEL: &str = "skep.rebalance";
 /// `true` pins all replicas to their local volumes, and `false` pins none (`volume_data/affinity.rs`).
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
+/// If this label is `true`, a duplicate of the service may write to its volumes
+/// (`volume_data/records/duplicates.rs`), and `start-first` gets no warning.
+pub const SHARED_LABEL: &str = "skep.volume.shared";
 /// If this label is `true`, a constraint that pins the service to one node is ignored when the service's
 /// volumes move.
 pub const IGNORE_CONSTRAINTS_LABEL: &str = "skep.volume.ignore-constraints";

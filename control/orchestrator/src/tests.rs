@@ -37,6 +37,8 @@ mod updates;
 mod version_conflicts;
 mod volume_affinity;
 mod volume_backups;
+mod volume_duplicates;
+mod volume_findings;
 mod volume_model;
 mod volume_moves;
 mod volume_readers;

@@ -4,5 +4,6 @@ pub mod affinity;
 pub mod backup_labels;
 pub mod bind_mounts;
 pub mod local_volumes;
+pub mod predecessors;
 pub mod records;
 pub mod replication_labels;

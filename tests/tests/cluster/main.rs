@@ -59,6 +59,8 @@ fn main() -> ExitCode {
                         volumes::newest_data::TESTS,
                         volumes::older_data::TESTS,
                         volumes::readers::TESTS,
+                        volumes::two_writers::TESTS,
+                        volumes::unmounted::TESTS,
                         volumes::dead_plugin::TESTS,
                     ]
                     .concat(),

@@ -13,6 +13,8 @@ pub mod newest_data;
 pub mod older_data;
 pub mod readers;
 mod replication;
+pub mod two_writers;
+pub mod unmounted;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,8 +1,8 @@
 //! Runs the same scripts (`scripts/`) against dockerd's own Swarm mode and against Skep, and compares every
 //! response. `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
-//! `local_volumes.rs` compares the scheduling on several nodes, `resolver.rs` the forwarding of DNS queries,
-//! and `host_configurations.rs` the effect of an administrator's rules. `gwbridge.rs` checks that Skep
-//! restores the bridge that Swarm needs.
+//! `local_volumes.rs` compares the scheduling on several nodes, `renames.rs` what a renamed database finds,
+//! `resolver.rs` the forwarding of DNS queries, and `host_configurations.rs` the effect of an administrator's
+//! rules. `gwbridge.rs` checks that Skep restores the bridge that Swarm needs.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
@@ -16,6 +16,7 @@ mod known_differences;
 mod local_volumes;
 mod normalize;
 mod random;
+mod renames;
 mod resolver;
 mod round_trips;
 mod script;
@@ -236,6 +237,7 @@ fn main() -> ExitCode {
     suite::all([
         suite::run(Fixture::build, tests),
         suite::run_without_fixture(local_volumes::TESTS),
+        suite::run_without_fixture(renames::TESTS),
         suite::run_without_fixture(host_configurations::TESTS),
         suite::run_without_fixture(gwbridge::TESTS),
     ])

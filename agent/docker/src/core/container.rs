@@ -1,6 +1,7 @@
 //! The state of a task's container, as the Docker Engine reports it.
 
 use skep_model::TaskId;
+use skep_model::volume_writer::Writer;
 
 /// The latest result of a container's health check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,4 +43,6 @@ pub struct Container {
     pub dynamic_ports: Vec<u32>,
     /// The stop signal of the service or the image, as a name or a number. Empty for the default.
     pub stop_signal: String,
+    /// What the container writes to. `None` if it has no writable volume or bind mount.
+    pub writer: Option<Writer>,
 }

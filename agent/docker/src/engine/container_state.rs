@@ -1,10 +1,13 @@
 //! Reads the state of a task's container from a Docker inspect response, or from an entry of Docker's
 //! container list.
 
+use std::collections::HashMap;
+
 use bollard::models::{
     ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,
-    HealthStatusEnum,
+    HealthStatusEnum, MountPoint,
 };
+use skep_model::volume_writer::Writer;
 
 use super::create::label;
 use crate::core::container::{Container, Health, Phase};
@@ -27,6 +30,7 @@ pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
     let has_check = test.first().is_some_and(|kind| kind != "NONE");
     let mut labels = config.labels?;
     let task_id = labels.remove(label::TASK_ID)?;
+    let writer = writer(&task_id, &labels, response.mounts);
     let state = response.state.unwrap_or_default();
     use ContainerStateStatusEnum as Status;
     let phase = match state.status {
@@ -74,6 +78,33 @@ pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
         is_data_non_local: labels.contains_key(label::NON_LOCAL_DATA),
         dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
         stop_signal: config.stop_signal.unwrap_or_default(),
+        writer,
+    })
+}
+
+fn writer(
+    task_id: &str,
+    labels: &HashMap<String, String>,
+    mounts: Option<Vec<MountPoint>>,
+) -> Option<Writer> {
+    let writable = mounts?.into_iter().filter(|mount| mount.rw != Some(false));
+    // Only a volume has a name, and a tmpfs has no source either.
+    let sources = writable.filter_map(|mount| {
+        [mount.name, mount.source]
+            .into_iter()
+            .flatten()
+            .find(|text| !text.is_empty())
+    });
+    let mut sources = Vec::from_iter(sources);
+    // The Engine lists the mounts in a random order.
+    sources.sort();
+    let (slot, _) = labels.get(label::TASK_NAME)?.rsplit_once('.')?;
+    let service_id = labels.get(label::SERVICE_ID)?;
+    (!sources.is_empty()).then(|| Writer {
+        task_id: task_id.into(),
+        service_id: service_id.as_str().into(),
+        slot: slot.to_string(),
+        sources,
     })
 }
 
@@ -110,6 +141,7 @@ fn failed_due_to_freeze(output: &str) -> bool {
 pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
     let mut labels = summary.labels?;
     let task_id = labels.remove(label::TASK_ID)?;
+    let writer = writer(&task_id, &labels, summary.mounts);
     let text = summary.status.unwrap_or_default();
     let detail = text.split(['(', ')']).nth(1).unwrap_or_default();
     use ContainerSummaryStateEnum as State;
@@ -136,6 +168,7 @@ pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
         is_data_non_local: labels.contains_key(label::NON_LOCAL_DATA),
         dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
         stop_signal: String::new(),
+        writer,
     })
 }
 
@@ -177,6 +210,24 @@ mod tests {
         assert_eq!(read(3, "a\r\n\x07b\n"), (Health::Unhealthy, "a b".to_string()));
         let (_, output) = read(3, &("ü".repeat(4000) + " refused"));
         assert!(output.ends_with("ü refused") && output.chars().count() == MAX_OUTPUT_CHARS + 3);
+    }
+
+    #[test]
+    fn a_writer_has_the_writable_volumes_and_bind_mounts() {
+        let labels = json!({label::TASK_ID: "t1", label::TASK_NAME: "db.1.t1", label::SERVICE_ID: "s1"});
+        let mounts = json!([
+            {"Type": "volume", "Name": "data", "Source": "/var/lib/docker/volumes/data/_data", "RW": true},
+            {"Type": "volume", "Name": "certs", "RW": false},
+            {"Type": "bind", "Source": "/srv/db", "RW": true},
+            {"Type": "tmpfs", "Source": "", "RW": true},
+        ]);
+        let row = json!({"Id": "c1", "Labels": labels, "Mounts": mounts});
+        let writer = from_summary(serde_json::from_value(row).unwrap())
+            .unwrap()
+            .writer
+            .unwrap();
+        assert_eq!(writer.slot, "db.1");
+        assert_eq!(writer.sources, ["/srv/db", "data"]);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use skep_model::{
 use skep_orchestrator::health_check_errors::STILL_UNHEALTHY;
 use skep_orchestrator::lifecycle;
 use skep_orchestrator::network::dynamic_ports::fill_dynamic;
+use skep_orchestrator::volume_data::predecessors::{self, Neighbors};
 
 use super::task_error::{Exit, with_health_output};
 
@@ -58,6 +59,8 @@ pub struct Observed {
     pub inspecting: BTreeSet<TaskId>,
     /// Earliest retry time for tasks whose last action got no response from the Engine.
     pub retry_at: BTreeMap<TaskId, Millis>,
+    /// The services that have shared a volume with each running container.
+    pub neighbors: Neighbors,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -154,6 +157,12 @@ impl Observed {
         self.listening.retain(exists);
         self.connected.retain(|id, _| exists(id));
         self.retry_at.retain(|id, _| exists(id));
+        let running = self
+            .containers
+            .values()
+            .filter(|c| matches!(c.phase, Phase::Running { .. }));
+        let writers = Vec::from_iter(running.filter_map(|c| c.writer.as_ref()));
+        self.neighbors.observe(&desired.assignments, &writers);
     }
 
     /// Records that a container has exited. Returns `false`, and records nothing, if the caller must inspect
@@ -179,6 +188,19 @@ impl Observed {
     /// Whether an Engine call for this task is in flight.
     pub fn awaits_engine(&self, task_id: &TaskId) -> bool {
         self.busy.contains(task_id) || self.inspecting.contains(task_id)
+    }
+
+    /// Returns the reason why the container must not start yet, if its predecessor may still write to its volumes.
+    fn predecessor_wait(&self, desired: &DesiredState, container: &Container) -> Option<String> {
+        let new = container.writer.as_ref()?;
+        let active = self.containers.values().filter(|c| match c.phase {
+            Phase::Running { .. } => true,
+            // The Engine may still carry out a start that is in flight or has timed out.
+            Phase::Created => self.awaits_engine(&c.task_id) || self.retry_at.contains_key(&c.task_id),
+            Phase::Exited { .. } => false,
+        });
+        let active = Vec::from_iter(active.filter_map(|c| c.writer.as_ref()));
+        predecessors::wait_reason(&desired.assignments, new, &active, &self.neighbors)
     }
 
     /// Returns the later of two task states: the state that this node reported, and the state that the
@@ -214,7 +236,7 @@ pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Time
     for task in leaving.into_iter().chain(staying) {
         if can_act(observed, &task.id, now, &mut plan) {
             let containers = by_task.get(&task.id).map(Vec::as_slice).unwrap_or_default();
-            plan_task(task, &desired.node_id, containers, observed, now, wall, &mut plan);
+            plan_task(task, desired, containers, observed, now, wall, &mut plan);
         }
     }
     plan
@@ -264,7 +286,7 @@ fn stop_running_container(task_id: &TaskId, containers: &[&Container]) -> Option
 
 fn plan_task(
     task: &TaskAssignment,
-    node_id: &NodeId,
+    desired: &DesiredState,
     containers: &[&Container],
     observed: &Observed,
     now: Millis,
@@ -281,7 +303,7 @@ fn plan_task(
     }
     let mut reporter = StatusReporter {
         task,
-        node_id,
+        node_id: &desired.node_id,
         state: observed.state_of(task),
         wall,
         plan,
@@ -289,7 +311,7 @@ fn plan_task(
     if task.should_stop() {
         plan_shutdown(&mut reporter, container, observed, now);
     } else {
-        plan_start(&mut reporter, container, observed);
+        plan_start(&mut reporter, container, desired, observed);
     }
 }
 
@@ -370,7 +392,12 @@ fn container_status(container: &Container) -> ContainerStatus {
 
 /// Moves a task towards RUNNING, or towards READY if that is its desired state. An ended task is never
 /// restarted; a new task replaces it.
-fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, observed: &Observed) {
+fn plan_start(
+    reporter: &mut StatusReporter,
+    container: Option<&Container>,
+    desired: &DesiredState,
+    observed: &Observed,
+) {
     let task_id = reporter.task.id.clone();
     let desired_state = reporter.task.desired_state;
     if reporter.state > TaskState::Running {
@@ -402,14 +429,22 @@ fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, obse
     match container.phase {
         Phase::Created => {
             reporter.report(TaskState::Ready, "prepared", String::new(), Some(container));
-            if desired_state >= TaskState::Running {
-                reporter.report(TaskState::Starting, "starting", String::new(), Some(container));
-                let container_id = container.id.clone();
-                reporter.plan.actions.push(Action::Start {
-                    task_id,
-                    container_id,
-                });
+            if desired_state < TaskState::Running {
+                return;
             }
+            if let Some(err) = observed.predecessor_wait(desired, container) {
+                if observed.statuses.get(&task_id).is_none_or(|s| s.err != err) {
+                    let state = reporter.state.known().unwrap_or(TaskState::Ready);
+                    reporter.push(state, "prepared", err, Some(container));
+                }
+                return;
+            }
+            reporter.report(TaskState::Starting, "starting", String::new(), Some(container));
+            let container_id = container.id.clone();
+            reporter.plan.actions.push(Action::Start {
+                task_id,
+                container_id,
+            });
         }
         Phase::Running { pid } => plan_running(reporter, container, pid, observed),
         Phase::Exited { code } => {

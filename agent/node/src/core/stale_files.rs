@@ -73,6 +73,7 @@ mod tests {
             is_paused: false,
             is_data_non_local: false,
             stop_signal: String::new(),
+            writer: None,
             dynamic_ports: Vec::new(),
         });
         let observed = Observed {

@@ -27,6 +27,11 @@ impl Reconciler {
         self.supervisor.retain(|id| listed.contains(id));
         for row in rows {
             if needs_inspection(self.observed.containers.get(&row.id), &row) {
+                // Other tasks must know of the container even if its inspection hangs.
+                self.observed
+                    .containers
+                    .entry(row.id.clone())
+                    .or_insert_with(|| row.clone());
                 self.inspections.inspect_listed(row);
             }
         }

@@ -21,7 +21,7 @@ use skep_model::{
     VolumeJobPhase, VolumeMarker, VolumeSource,
 };
 use skep_orchestrator::volume_data::bind_mounts::is_within;
-use skep_orchestrator::volume_data::records::verify_on_node::{Step, step};
+use skep_orchestrator::volume_data::records::verify_on_node::{Step, marker, step};
 use skep_storage::backups::Work;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
@@ -186,7 +186,7 @@ impl Preparer {
         match step(assignment, &disk) {
             Step::Use | Step::Create => Ok(()),
             Step::Wait(reason) => Err(VolumeError::permanent(reason)),
-            Step::Mark => match mark(&self.store, assignment.expected.clone()).await {
+            Step::Mark => match mark(&self.store, marker(assignment, &disk)).await {
                 // The data is correct, and only its marker could not be written. A full disk or a read-only
                 // parent directory must not block the task.
                 Err(error)

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skep_common::{FileContext, FileError, chain, disk, if_found};
 use skep_model::VolumeMarker;
@@ -28,6 +29,14 @@ const SECTOR_SIZE: usize = 512;
 /// Serializes writes, because writers of one marker share a temporary file.
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
+#[derive(Serialize, Deserialize)]
+struct MarkerFile {
+    #[serde(flatten)]
+    marker: VolumeMarker,
+    /// The inode number of the data's directory. The device number is left out, because it can change at a boot.
+    inode: Option<u64>,
+}
+
 /// The marker's path. `live` is the directory that containers mount.
 fn path(volume: &str, live: &Path) -> PathBuf {
     match live.file_name().filter(|_| is_dir(volume)) {
@@ -38,6 +47,23 @@ fn path(volume: &str, live: &Path) -> PathBuf {
 
 /// Reads the marker. Returns `None` if it is missing, is damaged, or belongs to another volume name.
 pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError> {
+    Ok(read_file(volume, live)?.map(|file| file.marker))
+}
+
+/// Whether the marker was written for another directory than the one that is now at `live`.
+pub fn is_for_other_dir(volume: &str, live: &Path) -> Result<bool, FileError> {
+    let Some(file) = read_file(volume, live)? else {
+        return Ok(false);
+    };
+    Ok(file.inode != inode(live)?)
+}
+
+fn inode(live: &Path) -> Result<Option<u64>, FileError> {
+    let metadata = if_found(fs::metadata(live)).on_file("inspect", live)?;
+    Ok(metadata.map(|metadata| metadata.ino()))
+}
+
+fn read_file(volume: &str, live: &Path) -> Result<Option<MarkerFile>, FileError> {
     let path = path(volume, live);
     // The parent of a labelled directory may belong to a user, who could put a FIFO there.
     let opened = File::options()
@@ -51,8 +77,8 @@ pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError
     file.take(MAX_MARKER_SIZE)
         .read_to_end(&mut bytes)
         .on_file("read", &path)?;
-    let marker = serde_json::from_slice::<VolumeMarker>(&bytes).ok();
-    Ok(marker.filter(|marker| marker.name == volume))
+    let file = serde_json::from_slice::<MarkerFile>(&bytes).ok();
+    Ok(file.filter(|file| file.marker.name == volume))
 }
 
 /// Writes the marker, and syncs it to disk. Keeps a higher version of the same generation, because the
@@ -63,9 +89,12 @@ pub fn write(marker: &VolumeMarker, live: &Path) -> Result<(), FileError> {
     let _writing = WRITE_LOCK.lock();
     let path = path(&marker.name, live);
     let stored = read(&marker.name, live)?.filter(|stored| stored.satisfies(marker));
-    let mut content = json!(VolumeMarker {
-        version: stored.map_or(marker.version, |stored| stored.version),
-        ..marker.clone()
+    let mut content = json!(MarkerFile {
+        marker: VolumeMarker {
+            version: stored.map_or(marker.version, |stored| stored.version),
+            ..marker.clone()
+        },
+        inode: inode(live)?,
     })
     .to_string()
     .into_bytes();
@@ -182,6 +211,19 @@ mod tests {
         write(&second, &live).unwrap();
         write(&first, &live).unwrap();
         assert_eq!(read("db", &live).unwrap(), Some(second));
+    }
+
+    #[test]
+    fn a_marker_knows_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let live = dir.path().join("_data");
+        let marker = marked("db", &live);
+        assert!(!is_for_other_dir("db", &live).unwrap());
+        fs::rename(&live, dir.path().join("disk")).unwrap();
+        fs::create_dir(&live).unwrap();
+        assert!(is_for_other_dir("db", &live).unwrap());
+        write(&marker, &live).unwrap();
+        assert!(!is_for_other_dir("db", &live).unwrap());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use skep_host::error_format::chain;
 use skep_manager::ClientError;
 use skep_model::{ReportVolumes, VolumeAssignment, VolumeMarker, VolumeReportKind};
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
-use skep_orchestrator::volume_data::records::verify_on_node::{DiskState, Step, step};
+use skep_orchestrator::volume_data::records::verify_on_node::{self, DiskState, Step, step};
 
 use super::marker;
 use crate::context::NodeContext;
@@ -41,6 +41,8 @@ pub async fn read_state(name: &str, found: Option<VolumeLocation>) -> Result<Dis
             exists: exists(&found.live)?,
             has_data: has_data(&found.live)?,
             marker: marker::read(&name, &found.live)?,
+            is_other_dir: marker::is_for_other_dir(&name, &found.live)?,
+            was_seen: false,
         })
     };
     blocking(read).await
@@ -77,9 +79,10 @@ pub async fn verify(
     let assignment = assignment.ok_or_else(|| {
         VolumeError::transient(format!("the managers have no record of {name} on this node"))
     })?;
-    match step(&assignment, &inspect(store, name).await??) {
+    let disk = inspect(store, name).await??;
+    match step(&assignment, &disk) {
         Step::Use => {}
-        Step::Mark => mark(store, assignment.expected.clone()).await?,
+        Step::Mark => mark(store, verify_on_node::marker(&assignment, &disk)).await?,
         Step::Create => return Err(VolumeError::permanent(format!("there is no volume {name}"))),
         Step::Reset | Step::Restore => {
             return Err(VolumeError::transient(format!("{name} waits for its new data")));
@@ -97,7 +100,8 @@ async fn checked_marker(
 ) -> Result<VolumeMarker, VolumeError> {
     let name = &expected.name;
     let disk = inspect(store, name).await??;
-    let marker = disk.marker.filter(|_| disk.exists).and_then(check);
+    let is_mounted = disk.exists && (disk.has_data || !disk.is_other_dir);
+    let marker = disk.marker.filter(|_| is_mounted).and_then(check);
     marker.ok_or_else(|| VolumeError::permanent(format!("{name} was replaced while it was being copied")))
 }
 

@@ -1,5 +1,7 @@
 //! Types for the queries that `skep stack deploy` makes before it changes anything.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Labels, ServiceId, ServiceSpec};
@@ -23,6 +25,9 @@ pub struct StackCheck<N> {
 #[derive(Default, Deserialize, Serialize)]
 pub struct UnrecordedVolumes {
     pub volumes: Vec<UnrecordedVolume>,
+    /// The names of all volumes of any driver: those on the nodes that responded, and those whose data or
+    /// backup the swarm has recorded.
+    pub known_names: BTreeSet<String>,
     /// The names of the nodes that did not respond.
     pub unreachable: Vec<String>,
 }

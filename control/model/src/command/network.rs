@@ -23,6 +23,14 @@ pub struct RemoveNetwork {
     pub id: NetworkId,
 }
 
+/// Lets plain containers attach to an existing network.
+#[derive(Clone, PartialEq, Message)]
+#[prost(prost_path = "crate::prost_shim")]
+pub struct MakeAttachable {
+    #[prost(message, required, tag = "1")]
+    pub id: NetworkId,
+}
+
 /// Attaches a plain container to a network. `apply` allocates the address, and returns it in
 /// [`crate::Applied::address`].
 #[derive(Clone, PartialEq, Message)]

@@ -59,6 +59,9 @@ pub struct Service {
     /// `control/orchestrator/src/gateway/name_bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
+    /// The number of the `skep stack deploy` that created the service, if that command did.
+    #[prost(uint64, optional, tag = "16")]
+    pub first_deployment: Option<u64>,
     /// The import state, if the service was imported from Docker Swarm.
     #[prost(message, optional, tag = "20")]
     pub import: Option<ServiceImport>,

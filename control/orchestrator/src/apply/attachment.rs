@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult};
-use crate::errors::{duplicate, failed_precondition, invalid, not_found, refuse};
+use crate::errors::{duplicate, failed_precondition, invalid, not_attachable, not_found, refuse};
 use crate::ipam::{self, AddressAllocator, Family, Unavailable};
 use crate::network::container_routers;
 use crate::state::{ClusterState, Quarantine};
@@ -27,7 +27,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
         .cloned()
         .ok_or_else(|| not_found("network", &c.network))?;
     if !network.spec.attachable {
-        let message = format!("network {} not manually attachable", network.spec.name);
+        let message = not_attachable(&network.spec.name, &network.spec.labels);
         return Err(refuse(Code::PermissionDenied, message));
     }
     let sources = container_routers::check(state, c.sources.as_ref())?;

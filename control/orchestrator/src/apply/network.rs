@@ -70,6 +70,21 @@ pub fn isolate(state: &mut ClusterState, at: ApplyContext, c: &IsolateNetwork) -
     Ok(Applied::default())
 }
 
+pub fn make_attachable(state: &mut ClusterState, at: ApplyContext, c: &MakeAttachable) -> ApplyResult {
+    let old = state
+        .networks
+        .get(&c.id)
+        .ok_or_else(|| not_found("network", &c.id))?;
+    if old.spec.ingress {
+        return Err(invalid("ingress network cannot be attachable"));
+    }
+    let mut network = Network::clone(old);
+    network.spec.attachable = true;
+    at.touch(&mut network.meta);
+    state.networks.insert(c.id.clone(), Arc::new(network));
+    Ok(Applied::default())
+}
+
 /// Returns the VNI that the spec requests, or else allocates the next free VNI.
 fn allocate_vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Rejection> {
     if let Some(vni) = requested_vni(spec)? {

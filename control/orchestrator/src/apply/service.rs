@@ -61,6 +61,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
         }),
         cron: None,
         bound_names: Vec::new(),
+        first_deployment: deployment_label::number(&c.spec),
         import: None,
     };
     revisions::pin(state, None, &mut service.spec);

@@ -16,6 +16,7 @@ use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_r
 use crate::swarm_summary::{ServiceTasks, members};
 use crate::task_diff::is_up_to_date;
 use crate::volume::replication::failover::recovery_advice;
+use crate::volume_data::records::duplicates;
 use crate::volume_data::records::placement::DataPlacement;
 
 pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
@@ -34,13 +35,16 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         Finding::warning("service", text, log_advice(name))
     });
     let condition = if !service_tasks.is_long_running() {
-        let problem = job_waits_for_data(state, service_tasks)
+        let problem = waits_for_duplicate(state, service_tasks)
+            .or_else(|| job_waits_for_data(state, service_tasks))
             .or_else(|| job_is_stuck(state, name, &slots, now))
             .or_else(|| job_has_no_node(state, service_tasks))
             .or_else(|| job_no_longer_serves(service_tasks));
         confirm(state, name, &slots, now).with_findings(problem.or(crash), now)
     } else if service_tasks.status.running_tasks < service_tasks.expected_tasks() {
-        Condition::starting(name).with_findings(lacks_tasks(state, service_tasks, &slots, now), now)
+        let problem = waits_for_duplicate(state, service_tasks)
+            .or_else(|| lacks_tasks(state, service_tasks, &slots, now));
+        Condition::starting(name).with_findings(problem, now)
     } else {
         let problem = crash.or_else(|| is_not_restarted(state, service_tasks, &slots, now));
         confirm(state, name, &slots, now)
@@ -235,6 +239,21 @@ pub fn job_waits_for_data(state: &ClusterState, service_tasks: &ServiceTasks) ->
         "service",
         text,
         recovery_advice(state, &record.node_id),
+    ))
+}
+
+/// Reports a task that the scheduler keeps off the volume of a duplicate of its service.
+fn waits_for_duplicate(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
+    let mut waiting = (service_tasks.tasks.iter())
+        .filter(|task| should_run(task) && task.status.state() == TaskState::Pending);
+    let conflict = waiting.find_map(|task| {
+        let mut conflicts = duplicates::conflicts(state, task).into_iter();
+        conflicts.find(|conflict| conflict.error() == task.status.err)
+    })?;
+    Some(Finding::error(
+        "volume-duplicate",
+        conflict.problem(),
+        conflict.advice(),
     ))
 }
 

@@ -92,7 +92,7 @@ impl<'a> Slot<'a> {
             record.is_some_and(|record| has_open_move(state, &record.node_id))
         };
         now < start_deadline(task)
-            && (task.status.state() == TaskState::Starting
+            && (matches!(task.status.state(), TaskState::Ready | TaskState::Starting)
                 || self.newest(is_stopping).is_some()
                 || is_moving())
     }

@@ -1,5 +1,6 @@
 //! The conditions of volumes. A volume fails while its tasks wait for an operator to choose which data to
-//! use, and after a backup was restored automatically.
+//! use. It also fails if a service may have other data than its user expects: after an automatic restore,
+//! after a start without the earlier data, and while services see different volumes of one name.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,11 @@ use skep_model::*;
 use super::evidence::Evidence;
 use super::nodes::is_down;
 use crate::duration_format::format_age;
-use crate::state::{By, ClusterState};
+use crate::scheduler::pinned::unpin_command;
+use crate::state::{By, ClusterState, mode_of, replicas_of};
+use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::lookup::Affinity;
 use crate::volume_data::records::start_decision::Reason;
 use crate::volume_data::records::{candidates, in_use, lookup, placement};
 
@@ -60,7 +64,9 @@ fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
     }
     let restores =
         notable().filter_map(|record| Some((object_name(record), restored_finding(state, record, now)?)));
-    found.into_iter().chain(restores).collect()
+    let fresh = notable().filter_map(|record| Some((object_name(record), fresh_finding(state, record)?)));
+    let all = found.into_iter().chain(restores).chain(fresh);
+    all.chain(split_names(state)).collect()
 }
 
 fn object_name(record: &VolumeRecord) -> String {
@@ -86,11 +92,88 @@ fn restored_finding(state: &ClusterState, record: &VolumeRecord, now: Timestamp)
         backup.short_id(),
         format_age((record.since - backup.at) / SECOND)
     );
-    let command = format!(
-        "skep volume choose {} node:{}",
-        candidates::reference(state, record),
-        candidates::node_reference(state, &record.node_id)
-    );
+    let command = candidates::choose_node_command(state, record, &record.node_id);
     let advice = Advice::new("check the data, then confirm it", command);
     Some(Finding::warning("volume-restored", text, advice))
+}
+
+/// Reports a volume in use that lacks the earlier data of its slot or of a removed service.
+fn fresh_finding(state: &ClusterState, record: &VolumeRecord) -> Option<Finding> {
+    let host = record.earlier_host.as_ref().filter(|_| record.is_established)?;
+    lookup::live_tasks(state, record).next()?;
+    let mut text = format!(
+        "volume {} on {} started without the earlier data from {host}",
+        record.name, record.hostname
+    );
+    let returned = record.replicas.iter().map(|replica| &replica.node_id);
+    let left = local_volumes::named(state, &record.name)
+        .filter(|other| other.hostname == *host && lookup::is_pinned(state, other));
+    let mut holders = returned.chain(left.map(|other| &other.node_id));
+    let explanation = match holders.find(|node_id| **node_id != record.node_id) {
+        Some(node_id) => {
+            let node = state.name_of_node(node_id);
+            text += &format!(", which {node} has now");
+            format!(
+                "to return to that data, and give up the later writes, let the tasks run on {node}: {}; or confirm the new data",
+                candidates::choose_node_command(state, record, node_id)
+            )
+        }
+        None => "check the data, then confirm it".to_string(),
+    };
+    let command = candidates::choose_node_command(state, record, &record.node_id);
+    Some(Finding::warning(
+        "volume-fresh",
+        text,
+        Advice::new(explanation, command),
+    ))
+}
+
+/// Reports the services with one replica that mount a name on another node than its oldest writer does.
+fn split_names(state: &ClusterState) -> Vec<(String, Finding)> {
+    let is_single = |spec: &ServiceSpec| mode_of(spec) == "replicated" && replicas_of(spec) == 1;
+    let mut services = Vec::from_iter(
+        state
+            .services
+            .values()
+            .filter(|service| !service.spec.task.container.mounts.is_empty() && is_single(&service.spec)),
+    );
+    services.sort_by_key(|service| service.meta.created_at);
+    let mut users: BTreeMap<String, Vec<(&Task, bool)>> = BTreeMap::new();
+    for task in services
+        .iter()
+        .flat_map(|service| state.tasks.by(By::RunsFor, &service.id))
+    {
+        for mount in lookup::mounts(state, task) {
+            if mount.affinity != Affinity::Off && !task.is_data_non_local {
+                users
+                    .entry(mount.name)
+                    .or_default()
+                    .push((task, mount.is_written));
+            }
+        }
+    }
+    let finding = |(name, users): (&String, &Vec<(&Task, bool)>)| {
+        let (writer, _) = users.iter().find(|(_, is_written)| *is_written)?;
+        let (other, _) = (users.iter())
+            .find(|(other, _)| other.node_id != writer.node_id && other.service_id != writer.service_id)?;
+        let record = local_volumes::record(state, &writer.node_id, name)
+            .filter(|record| record.state() != VolumeState::External)?;
+        let text = format!(
+            "services {} on {} and {} on {} see different files in volume {name}",
+            writer.service.name,
+            record.hostname,
+            other.service.name,
+            state.name_of_node(&other.node_id)
+        );
+        let advice = Advice::new(
+            "let both run on one node, or rename one volume; or accept it",
+            unpin_command(&other.service.name),
+        );
+        let advice = advice.giving_up(format!("the pin of {} to its volumes", other.service.name));
+        Some((
+            object_name(record),
+            Finding::warning("volume-split", text, advice),
+        ))
+    };
+    users.iter().filter_map(finding).collect()
 }

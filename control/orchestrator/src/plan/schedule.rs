@@ -16,7 +16,7 @@ use crate::scheduler::filter::{self, Filter, TaskFilters};
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::node_loads::Loads;
 use crate::scheduler::pinned;
-use crate::state::{By, ClusterState, should_run};
+use crate::state::ClusterState;
 use crate::task_failures::FailureTracker;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup::{self, LocalMount};
@@ -234,7 +234,14 @@ fn schedule_unpinned<'a>(
         });
         if !placed {
             let nodes = infos.iter().map(|info| info.node);
-            explain(round, task, filter::explain(&failed, nodes));
+            let duplicate = filters
+                .duplicate_reason()
+                .filter(|_| failed.contains_key(&Filter::Move));
+            explain(
+                round,
+                task,
+                duplicate.unwrap_or_else(|| filter::explain(&failed, nodes)),
+            );
         }
     }
 }
@@ -249,16 +256,6 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
         return explain(round, task, text.to_string());
     }
     match filters.fits(&info) {
-        Ok(()) if would_share_data(round.state, task, pin) => {
-            // Keep the task's place, so that no other task of this round takes it.
-            info.add(task, &[]);
-            loads.put(&info);
-            explain(
-                round,
-                task,
-                "waiting for the old task to stop, because both use the same volume".to_string(),
-            );
-        }
         Ok(()) => assign(round, filters, loads, &mut info, task),
         Err(filter) => {
             if let Some(record) = filters.pinned_volume() {
@@ -273,18 +270,6 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
             explain(round, task, filter::explain(&failed, [info.node]));
         }
     }
-}
-
-/// Whether the task would share its data with a predecessor that is still running on the node. This happens
-/// when a node returns with the old task still running, or when a stack is redeployed right after its
-/// removal. False for a READY task, which waits for its predecessor anyway (`restart.rs`).
-fn would_share_data(state: &ClusterState, task: &Task, node_id: &NodeId) -> bool {
-    let is_predecessor = |old: &Task| {
-        let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;
-        is_same_slot && !should_run(old)
-    };
-    let starts_at_once = task.desired_state > TaskState::Ready;
-    starts_at_once && !task.preassigned && state.tasks.by(By::LiveOn, node_id).any(|old| is_predecessor(old))
 }
 
 fn rank(filters: &TaskFilters, info: &NodeInfo, index: usize) -> NodeRank {

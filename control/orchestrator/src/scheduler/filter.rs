@@ -17,6 +17,7 @@ use crate::network::connectivity;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
 use crate::volume_data::local_volumes;
+use crate::volume_data::records::duplicates;
 use crate::volume_data::records::placement::{DataPlacement, DataPreference};
 use crate::{gateway, imported_services, placement_labels};
 
@@ -183,6 +184,12 @@ impl<'a> TaskFilters<'a> {
     /// The reason why the task's volumes rule out all nodes, if they do.
     pub fn blocked_reason(&self) -> Option<&str> {
         self.data.blocked.as_deref()
+    }
+
+    /// The reason why a duplicate of the task's service rules out some nodes, if one does.
+    pub fn duplicate_reason(&self) -> Option<String> {
+        let conflicts = duplicates::conflicts(self.state, self.task);
+        conflicts.first().map(|conflict| conflict.error())
     }
 
     /// The reason why the task's volumes rule out this node, if they do.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::kept_labels::KEEP_AFFINITY_LABEL;
 use skep_model::*;
 
 use super::filter::Filter;
@@ -50,7 +51,12 @@ pub fn choices(
         Filter::Resources => free_resources_advice(state, task, record, node),
         _ => node_advice(state, node),
     };
-    format!("{first}; or {}", data_choices(state, task, record, node))
+    let adopt = (filter == Filter::Constraint).then(|| adopt_advice(state, task, record));
+    let all = adopt
+        .flatten()
+        .into_iter()
+        .chain([first, data_choices(state, task, record, node)]);
+    Vec::from_iter(all).join("; or ")
 }
 
 /// Says how the task's node can get the resources for the task. Names the services that share the volume,
@@ -86,7 +92,7 @@ fn data_choices(state: &ClusterState, task: &Task, record: &VolumeRecord, node: 
     if state.may_run(&node.id) {
         let volume = &record.name;
         choices.push(format!(
-            "move the data: skep volume move {volume} --from {name} --to NODE"
+            "move the data, which replaces any volume of that name on NODE: skep volume move {volume} --from {name} --to NODE"
         ));
     } else if lookup::newest_standby(state, record).is_some() {
         choices.push(format!(
@@ -105,6 +111,32 @@ fn data_choices(state: &ClusterState, task: &Task, record: &VolumeRecord, node: 
 /// The last choice for a pinned service: to run it as Swarm would.
 pub fn give_up_advice(service: &str) -> String {
     format!(
-        "give up the data and start without it: docker service update --label-add {AFFINITY_LABEL}=false {service}"
+        "give up the data and start without it: {}",
+        unpin_command(service)
     )
+}
+
+/// The command that unpins the service. The label outlasts deployments, because a service that is pinned again
+/// returns to its old data.
+pub fn unpin_command(service: &str) -> String {
+    format!(
+        "docker service update --label-add {AFFINITY_LABEL}=false --label-add {KEEP_AFFINITY_LABEL}=true {service}"
+    )
+}
+
+/// The choice to use the volume of a node that the task's constraints allow. A user adds a constraint if the
+/// task has started on the wrong node, away from data that the managers have no record of.
+pub fn adopt_advice(state: &ClusterState, task: &Task, record: &VolumeRecord) -> Option<String> {
+    let mut allowed = state
+        .ready_nodes()
+        .filter(|node| lookup::allows(state, task, &node.id));
+    let node = allowed.next()?;
+    let name = match allowed.next() {
+        Some(_) => "NODE",
+        None => candidates::node_reference(state, &node.id),
+    };
+    Some(format!(
+        "if {name} has the right data, use that instead: skep volume choose {} node:{name}",
+        candidates::reference(state, record)
+    ))
 }

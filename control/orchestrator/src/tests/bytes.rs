@@ -15,6 +15,12 @@ fn hex(bytes: &[u8]) -> String {
     bytes.chunks(32).map(line).collect::<Vec<_>>().join("\n")
 }
 
+fn service_spec(name: &str, replicas: u64) -> ServiceSpec {
+    let mut spec = super::world::service_spec(name, replicas);
+    spec.task.container.args.clear();
+    spec
+}
+
 /// A small swarm that has every kind of record.
 fn swarm() -> World {
     let mut world = World::new();

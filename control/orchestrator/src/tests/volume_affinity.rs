@@ -25,13 +25,8 @@ fn after(options: &str, script: &str) -> String {
 }
 
 #[test]
-fn a_new_task_waits_for_the_old_one_when_their_node_comes_back() {
+fn a_task_returns_to_its_data_when_its_node_comes_back() {
     let back = "node down n1;settle;node up n1;plan";
-    let tasks = after("--volume data", &format!("{back};show tasks"));
-    assert!(
-        tasks.contains("RUNNING/PENDING  waiting for the old task to stop"),
-        "{tasks}"
-    );
     assert_eq!(
         after("--volume data", &format!("{back};settle;show volumes")),
         "db.1 on n1, data on n1"
@@ -136,7 +131,7 @@ fn stale_volume_with_same_name_cannot_become_valid() {
 fn a_waiting_task_names_its_volume_its_node_and_the_choices() {
     let tasks = after("--volume data", "node down n1;settle;show tasks");
     let error = "volume data is on n1, which is down. Choices: start n1 again; or give up the data and start without it: \
-                 docker service update --label-add skep.volume.affinity=false db";
+                 docker service update --label-add skep.volume.affinity=false --label-add skep.volume.affinity.keep=true db";
     assert!(tasks.contains(error), "{tasks}");
 }
 
@@ -216,7 +211,7 @@ fn a_deployment_warns_if_a_service_does_not_get_its_volume() {
     );
     // The first pass sees only the specs, as during a stack's deployment.
     for _ in 0..2 {
-        let warned = |name, options| warnings(&world.state, &spec(name, options)).concat();
+        let warned = |name, options| warnings(&world.state, &spec(name, options), world.now).concat();
         assert_eq!(warned("dump", "volume data"), "");
         assert_eq!(warned("db", "volume data,publish 80:80/host"), "");
         assert!(warned("dump", "volume data,publish 80:80/host").contains("because of a host port"));
@@ -225,7 +220,7 @@ fn a_deployment_warns_if_a_service_does_not_get_its_volume() {
         );
         world.settle();
     }
-    let warned = |name, options| warnings(&world.state, &spec(name, options)).concat();
+    let warned = |name, options| warnings(&world.state, &spec(name, options), world.now).concat();
     assert!(
         warned("db", "volume data,constraint node.hostname==n2")
             .contains("is on n1, which the constraints rule out")
@@ -233,5 +228,13 @@ fn a_deployment_warns_if_a_service_does_not_get_its_volume() {
     assert!(warned("web", "read data,replicas 2").contains("only one replica of service web"));
     let mut grouped = spec("web", "read data,replicas 2");
     grouped.labels.insert("skep.volume.group".into(), "data".into());
-    assert_eq!(warnings(&world.state, &grouped).concat(), "");
+    assert_eq!(warnings(&world.state, &grouped, world.now).concat(), "");
+}
+
+#[test]
+fn a_constraint_away_from_the_volume_offers_the_other_nodes_data_first() {
+    let update = "service update db --constraint node.hostname==n2;settle;show tasks";
+    let tasks = after("--volume data", update);
+    let choices = "Choices: if n2 has the right data, use that instead: skep volume choose data node:n2; or ";
+    assert!(tasks.contains(choices), "{tasks}");
 }

@@ -3,7 +3,8 @@
 //! follows the printed advice until all tasks run.
 //!
 //! `oracle.rs` keeps its own record of the newest data, and checks each start of a pinned task. `rule.rs`
-//! decides which tasks are pinned, and checks that no other task waits. `host.rs` simulates the agents, and
+//! decides which tasks are pinned, and checks that no other task waits. `writers.rs` checks that no service
+//! writes beside its predecessor, and `unmounted.rs` that no empty start is silent. `host.rs` simulates the agents, and
 //! `events.rs` and `services.rs` the people. `cargo xtask test properties --part volume_model --minutes 10`
 //! runs other histories.
 
@@ -15,6 +16,8 @@ mod oracle;
 mod rule;
 mod rule_cases;
 mod services;
+mod unmounted;
+mod writers;
 
 use std::collections::BTreeMap;
 
@@ -31,6 +34,7 @@ use host::{Host, Snapshot};
 use oracle::Oracle;
 use rule::Rule;
 use services::ServiceEvent;
+use unmounted::Losses;
 
 const HOSTS: usize = 4;
 /// The number of rounds after which the swarm counts as settled, if it has not settled by itself.
@@ -48,6 +52,11 @@ struct Model {
     saved_state: Option<ClusterState>,
     /// False takes the rule out: the managers keep no records, so nodes use whatever they have.
     has_rule: bool,
+    /// False takes out the nodes' wait for a predecessor.
+    awaits_predecessors: bool,
+    /// The number of rounds for which a container keeps writing after its stop signal.
+    stop_rounds: u32,
+    losses: Losses,
     last_id: u64,
 }
 
@@ -62,6 +71,9 @@ impl Model {
             job_lineage: None,
             saved_state: None,
             has_rule,
+            awaits_predecessors: true,
+            stop_rounds: 0,
+            losses: Losses::default(),
             last_id: 0,
         };
         (0..HOSTS).for_each(|host| model.join(host));
@@ -125,9 +137,10 @@ impl Model {
         for _ in 0..MAX_ROUNDS {
             let index = self.world.state.index;
             self.round();
-            if self.world.state.index == index {
+            if self.world.state.index == index && !self.has_stopping_container() {
                 if self.has_rule {
                     self.check_rule();
+                    self.check_losses_are_reported();
                 }
                 break;
             }
@@ -181,6 +194,16 @@ proptest! {
         let mut history = vec![Event::Protect { has_backups, has_copies }, Event::Deploy(0), Event::Settle];
         history.extend(events);
         prop_assert_eq!(Model::new(true).play(&history), [""; 0]);
+    }
+
+    #[test]
+    fn no_service_writes_beside_its_predecessor(
+        shape in services::shape(),
+        events in prop::collection::vec(writers::event(), 1..16),
+    ) {
+        let mut history = vec![Event::Service(ServiceEvent::Create(0, shape)), Event::Settle];
+        history.extend(events);
+        prop_assert_eq!(Model::with_slow_stops().play(&history), [""; 0]);
     }
 
     #[test]

@@ -247,10 +247,10 @@ fn a_node_uses_only_data_with_the_expected_marker() {
         ..VolumeMarker::default()
     };
     let with = |marker| DiskState {
-        is_external: false,
         exists: true,
         has_data: true,
         marker,
+        ..DiskState::default()
     };
     let disks = [
         DiskState::default(),

@@ -9,7 +9,7 @@ use crate::volume::deploy_warnings::warnings;
 
 /// Runs the commands on three nodes, and settles after each. Commands that are joined by `&` are planned
 /// together. Returns the output of `show WHAT`.
-fn shown_after(commands: &[&str], what: &str) -> String {
+pub fn shown_after(commands: &[&str], what: &str) -> String {
     let commands = commands.join("\nsettle\n").replace('&', "\n");
     let nodes = "node add n1\nnode add n2\nnode add n3";
     let transcript = run(&format!("{nodes}\n{commands}\nsettle\nshow {what}"));
@@ -18,7 +18,7 @@ fn shown_after(commands: &[&str], what: &str) -> String {
 }
 
 /// Returns the nodes of the service's slots after the commands, with `-` for a slot that waits.
-fn nodes_after(service: &str, commands: &[&str]) -> String {
+pub fn nodes_after(service: &str, commands: &[&str]) -> String {
     let prefix = format!("    {service}.");
     let shown = shown_after(commands, "volumes");
     let slots = shown.lines().filter_map(|line| line.strip_prefix(&prefix));
@@ -143,7 +143,8 @@ fn a_service_that_does_not_fit_beside_its_volume_waits_and_displaces_nothing() {
     ];
     let tasks = shown_after(&commands, "tasks");
     let error = "volume data is on n1, which lacks the resources that the task reserves. Choices: reserve less for \
-                 db or dump, or for other tasks on n1; or move the data: skep volume move data --from n1";
+                 db or dump, or for other tasks on n1; or move the data, which replaces any volume of that name on NODE: \
+                 skep volume move data --from n1";
     assert!(tasks.contains(error), "{tasks}");
     for restart in [
         "advance 1 & task db.1 failed",
@@ -173,6 +174,16 @@ fn a_renamed_service_keeps_its_data_if_another_service_has_a_volume_of_that_name
 }
 
 #[test]
+fn a_further_rename_takes_the_volume_that_was_used_last() {
+    let commands = [
+        "service create first --volume data",
+        "advance 1 & service rm first & service create second --volume data --constraint node.hostname==n2",
+        "advance 1 & service rm second & service create third --volume data",
+    ];
+    assert_eq!(nodes_after("third", &commands), "n2");
+}
+
+#[test]
 fn a_deployment_warns_about_volumes_on_other_nodes() {
     let spec = |line: &str| {
         let mut words = line.split(' ');
@@ -187,7 +198,7 @@ fn a_deployment_warns_about_volumes_on_other_nodes() {
     add_node(&mut world, "n2");
     let mut deploy = |line: &str| {
         let spec = spec(line);
-        let warned = warnings(&world.state, &spec).concat();
+        let warned = warnings(&world.state, &spec, world.now).concat();
         let id = spec.name.as_str().into();
         if world.state.service_named(&spec.name).is_none() {
             accept(&mut world, Change::CreateService(CreateService { id, spec }));

@@ -318,6 +318,8 @@ pub fn service_spec(name: &str, replicas: u64) -> ServiceSpec {
         ..Default::default()
     };
     spec.task.container.image = "busybox".to_string();
+    // Services that run the same program on one volume would wait for each other.
+    spec.task.container.args = vec![name.to_string()];
     spec.mode = Some(ServiceMode::Replicated(ReplicatedMode {
         replicas: Some(replicas),
     }));

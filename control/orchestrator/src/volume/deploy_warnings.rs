@@ -1,24 +1,33 @@
-//! Warns when a service is created or updated, if its tasks will wait for their volumes, or will not share a
-//! volume with another service that mounts the same name.
+//! Warns when a service is created or updated, if its tasks will wait for their volumes, will write to them two
+//! at a time, or will not share a volume with another service that mounts the same name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_model::*;
 
-use crate::scheduler::pinned::give_up_advice;
+use crate::placement_labels::SHARED_LABEL;
+use crate::scheduler::pinned::{adopt_advice, give_up_advice};
 use crate::state::*;
-use crate::volume_data::records::candidates;
 use crate::volume_data::records::lookup::{self, Affinity, LocalMount};
 use crate::volume_data::records::pins::{self, Conflict};
+use crate::volume_data::records::{candidates, duplicates};
 use crate::volume_data::{affinity, local_volumes};
-use crate::{constraint, placement_labels};
+use crate::{constraint, deployment_label, placement_labels};
 
-/// Returns the warnings for deploying `spec`. `state` is the state before the deployment.
-pub fn warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
+/// Returns the warnings for deploying `spec` at the time `now`. `state` is the state before the deployment.
+pub fn warnings(state: &ClusterState, spec: &ServiceSpec, now: Timestamp) -> Vec<String> {
     if spec.task.container.mounts.is_empty() || mode_of(spec).starts_with("global") {
         return Vec::new();
     }
+    let new_service = || Service {
+        meta: Meta {
+            created_at: now,
+            ..Meta::default()
+        },
+        first_deployment: deployment_label::number(spec),
+        ..Service::default()
+    };
     let service = Arc::new(Service {
         spec: spec.clone(),
         ports: spec
@@ -28,13 +37,19 @@ pub fn warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
             .unwrap_or_default(),
         ..state
             .service_named(&spec.name)
-            .map(|old| Service::clone(old))
-            .unwrap_or_default()
+            .map_or_else(new_service, |old| Service::clone(old))
     });
     let mut state = state.clone();
     state.services.insert(service.id.clone(), service.clone());
-    let mut warnings = BTreeSet::new();
-    for task in next_tasks(&state, &service) {
+    let tasks = next_tasks(&state, &service);
+    let mut warnings = BTreeSet::from_iter(tasks.iter().find_map(|task| overlaps(&state, spec, task)));
+    for task in tasks {
+        let conflicts = duplicates::conflicts(&state, &task).into_iter();
+        warnings.extend(
+            conflicts
+                .filter(|conflict| conflict.is_pinned)
+                .map(|conflict| conflict.error()),
+        );
         warnings.extend(waits(&state, &task));
         let records = pins::task_records(&state, &task);
         for mount in lookup::mounts(&state, &task) {
@@ -83,9 +98,28 @@ fn waits(state: &ClusterState, task: &Task) -> Option<String> {
             first.name, first.hostname
         ),
     };
+    let adopt = (!pins::is_split(state, &records)).then(|| adopt_advice(state, task, first));
     Some(format!(
-        "{problem}. The task waits until you run 'skep volume move'; or {}",
+        "{problem}. The task waits. Choices: {}run 'skep volume move', which replaces any volume of that name on the target; or {}",
+        adopt.flatten().map(|advice| advice + "; or ").unwrap_or_default(),
         give_up_advice(name)
+    ))
+}
+
+/// Warns if an update runs two tasks of one slot on a pinned volume.
+fn overlaps(state: &ClusterState, spec: &ServiceSpec, task: &Task) -> Option<String> {
+    let is_start_first = spec
+        .update
+        .is_some_and(|update| update.order() == UpdateOrder::StartFirst);
+    if !is_start_first || is_job(spec) || duplicates::is_shared(spec) {
+        return None;
+    }
+    let mut mounts = lookup::mounts(state, task).into_iter();
+    let mount = mounts.find(|mount| mount.is_written && mount.affinity == Affinity::Owner)?;
+    Some(format!(
+        "with start-first, two tasks of service {} write to volume {} at once, which corrupts a database. \
+         Use stop-first, or accept it with the label {SHARED_LABEL}=true",
+        spec.name, mount.name
     ))
 }
 
@@ -95,11 +129,11 @@ fn returns(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<Stri
     (local_volumes::is_live(task) && task.node_id != record.node_id).then(|| {
         let node = candidates::node_reference(state, &task.node_id);
         format!(
-            "service {} returns to its volume {} on {}. What it wrote on {node} stays there. To use that instead, and give up the data on {2}: skep volume choose {} node:{node}",
+            "service {} returns to its volume {} on {}. What it wrote on {node} stays there. To use that instead, and give up the data on {2}: {}",
             task.service.name,
             record.name,
             record.hostname,
-            candidates::reference(state, record)
+            candidates::choose_node_command(state, record, &task.node_id)
         )
     })
 }

@@ -10,6 +10,7 @@
 //!   that belong together. `service_groups.rs` keeps the services of a group on one node.
 //! - `start_decision.rs` implements the rule. `placement.rs` turns its result into a node, and
 //!   `candidates.rs` into a message for users. `volume/data_choice.rs` applies a user's choice.
+//! - `duplicates.rs` keeps a renamed service off the volume while its old name still has replicas.
 //! - `in_use.rs` finds the unavailable volumes that something needs.
 //! - `assignments.rs` sends each node the markers to expect. `verify_on_node.rs` runs on the node, and
 //!   compares them with the disk.
@@ -17,6 +18,7 @@
 
 pub(crate) mod assignments;
 pub mod candidates;
+pub mod duplicates;
 pub mod group;
 pub(crate) mod in_use;
 pub mod lookup;

@@ -74,7 +74,7 @@ impl Fixture {
 
     fn deploy(&self, constraint: &str) -> Result<()> {
         let create = "service create --quiet --detach --no-resolve-image --init --restart-delay 100ms";
-        for service in ["db --mount src=one,dst=/one", "dump"] {
+        for service in ["db --mount src=one,dst=/one", "dump --env ROLE=dump"] {
             let options = format!("--constraint {constraint} --mount src=two,dst=/two --name {service}");
             docker(self.manager(), &format!("{create} {options} busybox sleep 10000"))?;
         }

@@ -100,6 +100,7 @@ impl Engine {
                     is_paused: false,
                     is_data_non_local: false,
                     stop_signal: String::new(),
+                    writer: None,
                     dynamic_ports: Vec::new(),
                 };
                 containers.insert(id, container);
@@ -232,6 +233,33 @@ fn status_of_a_running_task_is_restored_after_a_restart() {
     let before = std::mem::take(&mut engine.observed.statuses);
     engine.settle(&desired(vec![running]));
     assert_eq!(engine.observed.statuses["a"].container, before["a"].container);
+}
+
+#[test]
+fn a_writer_starts_only_after_the_container_of_a_removed_service_has_stopped() {
+    let mut engine = Engine::default();
+    let mut new = task("new", TaskState::Ready);
+    engine.settle(&desired(vec![task("old", TaskState::Running), new.clone()]));
+    for container in engine.observed.containers.values_mut() {
+        container.writer = Some(skep_model::volume_writer::Writer {
+            task_id: container.task_id.clone(),
+            service_id: container.task_id.as_str().into(),
+            slot: format!("{}.1", container.task_id),
+            sources: vec!["data".to_string()],
+        });
+    }
+    new.set_desired_state(TaskState::Running);
+    let renamed = desired(vec![new]);
+    // The stop of the old container hangs.
+    engine.observed.busy.insert("old".into());
+    engine.settle(&renamed);
+    let status = &engine.observed.statuses["new"];
+    assert_eq!(status.state(), TaskState::Ready);
+    assert!(status.err.contains("container old.1.old"), "{}", status.err);
+    engine.observed.busy.clear();
+    engine.settle(&renamed);
+    let status = &engine.observed.statuses["new"];
+    assert_eq!((status.state(), status.err.as_str()), (TaskState::Running, ""));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use skep_model::*;
 use crate::state::{By, ClusterState};
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup;
-use crate::volume_data::records::start_decision::may_be_outdated;
+use crate::volume_data::records::start_decision::{may_be_outdated, pending_scan};
 
 /// Deletes the volume's record, so that the next volume of its name gets a new identity. The volume's backups
 /// stay in the repository, and its standby copies stay until they expire.
@@ -27,9 +27,16 @@ pub fn forget(state: &mut ClusterState, id: &VolumeId) {
 }
 
 /// Handles `docker volume rm` of a volume's current data. The removal is deliberate if no service names the
-/// volume. Otherwise the volume counts as vanished when its node next scans its volumes.
+/// volume. Otherwise the volume counts as vanished when its node next scans its volumes. A node that is down
+/// does not count as a source of newer data here, because tasks were allowed to run on the removed data.
 pub fn on_removed_by_user(state: &mut ClusterState, id: &VolumeId) {
-    let record = state.volumes.get(id).filter(|record| !is_needed(state, record));
+    let is_current = |record: &VolumeRecord| {
+        !record.is_unverified || pending_scan(state).is_none() && lookup::newer_replica(record).is_none()
+    };
+    let record = state
+        .volumes
+        .get(id)
+        .filter(|record| is_current(record) && !is_needed(state, record));
     if record.is_some_and(|record| !names_on(state, &record.node_id).contains(&record.name)) {
         forget(state, id);
     }
@@ -44,6 +51,7 @@ pub fn collect(state: &mut ClusterState) {
         let mut replications = state.volume_replications.values();
         if replications.any(|replication| replication.covers(&record.node_id, name))
             || is_needed(state, record)
+            || may_be_outdated(state, record)
         {
             continue;
         }
@@ -60,7 +68,7 @@ pub fn collect(state: &mut ClusterState) {
     }
 }
 
-/// Whether a slot is pinned to the volume, its data is being replaced, or newer data may turn up.
+/// Whether a slot is pinned to the volume, or its data is being replaced.
 fn is_needed(state: &ClusterState, record: &VolumeRecord) -> bool {
     let name = std::slice::from_ref(&record.name);
     let mut slots = record
@@ -69,7 +77,6 @@ fn is_needed(state: &ClusterState, record: &VolumeRecord) -> bool {
         .filter_map(|user| lookup::slot_of(state, user));
     slots.any(|(service, slot)| local_volumes::uses(state, &lookup::placeholder(service, slot), name))
         || lookup::is_being_replaced(state, record)
-        || may_be_outdated(state, record)
 }
 
 /// Returns the volumes that the node's live tasks use, and those that the first task of each service would

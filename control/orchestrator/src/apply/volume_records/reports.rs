@@ -118,13 +118,17 @@ fn store_scan(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) {
 }
 
 /// Notes that a missing volume is back. Its node has no assignment for it while nothing needs the volume, and
-/// then reports only its marker.
+/// then reports only its marker. Also notes that a rejoined host has the data that was considered lost.
 fn find_returned(state: &mut ClusterState, c: &ReportVolumes) {
     for marker in &c.markers {
-        if is_current(state, &c.node_id, marker)
-            && state.volumes[marker.id.as_str()].state() == VolumeState::Missing
-        {
+        if !is_current(state, &c.node_id, marker) {
+            continue;
+        }
+        if state.volumes[marker.id.as_str()].state() == VolumeState::Missing {
             update(state, &marker.id, |record| record.set_state(VolumeState::Unknown));
+        }
+        if marker.is_resumed && state.volumes[marker.id.as_str()].earlier_host.is_some() {
+            update(state, &marker.id, |record| record.earlier_host = None);
         }
     }
 }

@@ -7,9 +7,10 @@ use super::lifecycle::{
 };
 use super::pins::{pin_task, recall_readers};
 use crate::apply::context::ApplyContext;
-use crate::state::{By, ClusterState};
+use crate::state::{By, ClusterState, should_run};
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::lookup::{Affinity, LocalMount};
 use crate::volume_data::records::start_decision::{Decision, decide, may_adopt};
 use crate::volume_data::records::{lookup, pins};
 
@@ -72,7 +73,9 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &TaskId)
     }
     for mount in mounts.iter().filter(|mount| mount.needs_record()) {
         if local_volumes::record(state, &task.node_id, &mount.name).is_none() {
-            create(state, at, &task.node_id, &mount.name);
+            let earlier_host = abandoned_host(state, mount);
+            let id = create(state, at, &task.node_id, &mount.name);
+            update(state, &id, |record| record.earlier_host = earlier_host);
         }
     }
     pin_task(state, &task);
@@ -85,6 +88,23 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &TaskId)
     {
         task.volume_node = task.node_id.clone();
     }
+}
+
+/// Returns the host of a pinned volume of the mount's name that no service uses any more. The service that is
+/// about to own a new volume may be the old one under a new name.
+fn abandoned_host(state: &ClusterState, mount: &LocalMount) -> Option<String> {
+    let is_abandoned = |record: &&VolumeRecord| {
+        let mut tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));
+        !record.owners.is_empty()
+            && record.has_data()
+            && !lookup::is_gone(state, record)
+            && !tasks.any(should_run)
+    };
+    let records = local_volumes::named(state, &mount.name).filter(|_| mount.affinity == Affinity::Owner);
+    let newest = records
+        .filter(is_abandoned)
+        .max_by_key(|record| record.last_started_at)?;
+    Some(newest.hostname.clone())
 }
 
 /// Relocates the volume `id`, which has no data, to the task's node. There is one exception: that node
@@ -110,6 +130,10 @@ fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &VolumeId, t
     match local_volumes::record(state, &task.node_id, &record.name).map(|other| other.id.clone()) {
         Some(other) if !has_backup => {
             state.volumes.remove(id);
+            let is_elsewhere = |host: &String| !task.preassigned && host != state.name_of_node(&task.node_id);
+            if let Some(host) = record.earlier_host.clone().filter(is_elsewhere) {
+                update(state, &other, |other| other.earlier_host = Some(host));
+            }
             users.iter().for_each(|user| add_user(state, &other, user));
             owners.iter().for_each(|owner| add_owner(state, &other, owner));
         }
@@ -145,7 +169,12 @@ fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
                 None if group.is_unpinned() && lost.state() == VolumeState::Mismatch => {
                     start_generation(record, at, VolumeSource::Existing)
                 }
-                None => start_generation(record, at, VolumeSource::Adopt),
+                None => {
+                    start_generation(record, at, VolumeSource::Adopt);
+                    if !group.is_unpinned() && lookup::is_lost(group.state, lost) {
+                        record.earlier_host = Some(lost.hostname.clone());
+                    }
+                }
             }
             record.resumes = lost.generation;
         });
@@ -165,6 +194,9 @@ pub fn on_started(state: &mut ClusterState, at: ApplyContext, task: &Task) {
             && record.state() != VolumeState::External;
         let was_gone = lookup::is_gone(state, record) && may_adopt(state, record);
         let id = record.id.clone();
+        if mount.is_written && mount.creates_pin() {
+            update(state, &id, |record| record.last_started_at = at.now);
+        }
         if is_new && task.is_data_non_local {
             update(state, &id, |record| record.set_state(VolumeState::External));
         } else if is_new || was_gone {

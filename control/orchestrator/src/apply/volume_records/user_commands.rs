@@ -75,12 +75,15 @@ fn choose_node(
     for volume in &group.volumes {
         let is_here = volume.node_id == node_id;
         if is_here && volume.state() == VolumeState::InPlace && !volume.is_unverified {
-            update(state, &volume.id, |record| record.restored = None);
+            update(state, &volume.id, |record| {
+                record.restored = None;
+                record.earlier_host = None;
+            });
             continue;
         }
         let has_replica = volume.replicas.iter().any(|one| one.node_id == node_id);
         let is_missing = match is_here {
-            true => volume.state() == VolumeState::Missing,
+            true => matches!(volume.state(), VolumeState::Missing | VolumeState::Absent),
             false => !has_replica && (has_sibling || volume.id != group.volumes[0].id),
         };
         if lookup::rejoined_replica(before, volume).is_some_and(|replica| replica.node_id == node_id) {

@@ -20,6 +20,8 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
             }));
         }
         "env" => task.container.env = vec![value.into()],
+        "program" => task.container.args = vec![value.into()],
+        "image" => task.container.image = value.into(),
         "gateway" => task.container.image = skep_model::gateway::IMAGE.into(),
         "network" => task.networks.push(NetworkAttachmentConfig {
             target: value.into(),

@@ -60,6 +60,10 @@ pub enum Event {
     SnapshotThenRollBack(usize),
     /// Saves the swarm, restores the host's volumes, lets the tasks write, and restores the swarm.
     RestoreVolumesThenSwarm(usize),
+    /// Docker starts without the volumes' disk, and later with it.
+    StartWithoutDisk(usize),
+    /// Docker starts without the disks that are mounted at the volumes' directories, and later with them.
+    StartWithoutData(usize),
     SaveSwarm,
     RestoreSwarm,
     /// Follows the advice of `skep status`, with the candidate of this number.
@@ -93,6 +97,8 @@ pub fn event() -> impl Strategy<Value = Event> {
         3 => host().prop_map(Event::RollBack),
         2 => host().prop_map(Event::SnapshotThenRollBack),
         1 => host().prop_map(Event::RestoreVolumesThenSwarm),
+        1 => host().prop_map(Event::StartWithoutDisk),
+        1 => host().prop_map(Event::StartWithoutData),
         1 => Just(Event::SaveSwarm),
         1 => Just(Event::RestoreSwarm),
         3 => (0..4usize).prop_map(Event::FollowAdvice),
@@ -164,6 +170,7 @@ impl Model {
             Event::PowerOff(host) => {
                 self.hosts[host].is_off = true;
                 self.hosts[host].running.clear();
+                self.hosts[host].seen.clear();
                 self.world.set_state(&self.hosts[host].node_id, NodeState::Down);
             }
             Event::PowerOn(host) => self.power_on(host),
@@ -192,6 +199,8 @@ impl Model {
             Event::RollBack(host) => self.roll_back(host),
             Event::SnapshotThenRollBack(host) => self.snapshot_then_roll_back(host),
             Event::RestoreVolumesThenSwarm(host) => self.restore_volumes_then_swarm(host),
+            Event::StartWithoutDisk(host) => self.start_without_disk(host),
+            Event::StartWithoutData(host) => self.start_without_data(host),
             Event::SaveSwarm => self.saved_state = Some(self.world.state.clone()),
             Event::RestoreSwarm => self.restore_swarm(),
             Event::FollowAdvice(candidate) => drop(self.follow_advice(candidate)),
@@ -379,8 +388,10 @@ impl Model {
             id: id.into(),
             force: false,
         };
+        let known = self.oracle.users_with_data();
         let is_removed = self.apply(Change::RemoveNode(remove));
         self.note_losses();
+        self.note_node_removal(known);
         is_removed
     }
 
@@ -398,6 +409,7 @@ impl Model {
         self.world.state = state;
         self.world.rest = Default::default();
         self.rule.was_restored = true;
+        self.losses = Default::default();
         self.apply(Change::ForceNewCluster(ForceNewCluster {
             node_id: "m1".into(),
             manager_address: "m1:2377".to_string(),
@@ -447,8 +459,9 @@ impl Model {
         };
         let conditions = evaluate(&self.world.state, &evidence);
         let mut findings = Vec::from_iter(issues(&conditions).into_iter().map(|fault| fault.finding));
-        findings
-            .retain(|finding| ["volume-data", "volume-failover", "service"].contains(&finding.id.as_str()));
+        findings.retain(|finding| {
+            ["volume-data", "volume-duplicate", "volume-failover", "service"].contains(&finding.id.as_str())
+        });
         for finding in &findings {
             if self.run_command(&finding.advice.to_string(), candidate) {
                 return true;
@@ -477,9 +490,14 @@ impl Model {
         let start = remedy
             .find("skep volume ")
             .or(remedy.find("docker node rm "))
+            .or(remedy.find("docker service rm "))
             .unwrap_or(0);
         match Vec::from_iter(remedy[start..].split(' '))[..] {
             ["docker", "node", "rm", node] => self.remove_node(&node_id(node)),
+            ["docker", "service", "rm", name] => {
+                let id = state.service_named(name).unwrap().id.clone();
+                self.apply(Change::RemoveService(RemoveService { id }))
+            }
             ["skep", "volume", "failover", "--from", node] => self.fail_over(&node_id(node)),
             ["skep", "volume", "move", name, "--from", from, "--to", to] => {
                 let count = state.volume_moves.len();
@@ -501,6 +519,7 @@ impl Model {
     fn choose(&mut self, volume: &str, candidate: &str) -> bool {
         let state = self.world.state.clone();
         let record = data_choice::find(&state, volume).unwrap();
+        self.losses = Default::default();
         let mut snapshots = self.repository.iter().rev();
         let snapshot =
             snapshots.find(

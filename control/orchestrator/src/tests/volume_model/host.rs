@@ -8,6 +8,7 @@ use skep_model::*;
 use super::Model;
 use super::oracle::Data;
 use super::rule::volume_name;
+use super::writers::Containers;
 use crate::assign::assign;
 use crate::volume_data::records::verify_on_node::{self, DiskState, Step};
 
@@ -24,6 +25,7 @@ pub struct Snapshot {
 pub struct VolumeDir {
     pub data: Option<Data>,
     pub marker: Option<VolumeMarker>,
+    pub is_other_dir: bool,
 }
 
 #[derive(Default)]
@@ -33,6 +35,9 @@ pub struct Host {
     pub disk: BTreeMap<String, VolumeDir>,
     /// The volumes of each running container, by task id.
     pub running: BTreeMap<String, Vec<String>>,
+    pub containers: Containers,
+    /// The volumes that the agent has seen since Docker started.
+    pub seen: BTreeSet<VolumeId>,
     /// By the id of the copy or the move.
     pub received: BTreeMap<String, Contents>,
     /// The markers of the data in each standby, by the id of the copy.
@@ -55,20 +60,27 @@ impl Host {
             exists: dir.is_some(),
             has_data: self.data(name).is_some(),
             marker: dir.and_then(|dir| dir.marker.clone()),
+            is_other_dir: dir.is_some_and(|dir| dir.is_other_dir),
+            was_seen: false,
         }
     }
 
     fn mark(&mut self, marker: VolumeMarker) {
         let dir = self.disk.entry(marker.name.clone()).or_default();
         dir.marker = Some(marker);
+        dir.is_other_dir = false;
     }
 
     fn install(&mut self, contents: Contents) {
-        self.disk.extend(
-            contents
-                .into_iter()
-                .map(|(name, data)| (name, VolumeDir { data, marker: None })),
-        );
+        self.disk.extend(contents.into_iter().map(|(name, data)| {
+            (
+                name,
+                VolumeDir {
+                    data,
+                    ..VolumeDir::default()
+                },
+            )
+        }));
     }
 
     fn is_in_use(&self, name: &String) -> bool {
@@ -100,6 +112,7 @@ impl Model {
 
     pub fn run_host(&mut self, host: usize) {
         if self.hosts[host].is_off || !self.is_member(host) {
+            self.hosts[host].seen.clear();
             return self.hosts[host].running.clear();
         }
         let node_id = self.hosts[host].node_id.clone();
@@ -108,9 +121,7 @@ impl Model {
         }
         let released = BTreeSet::from_iter(self.world.state.tasks.keys().cloned());
         let items = assign(&self.world.state, &node_id.as_str().into(), &released);
-        self.hosts[host]
-            .running
-            .retain(|id, _| items.tasks.contains_key(id.as_str()));
+        self.stop_containers(host, &items);
         items
             .tasks
             .values()
@@ -158,8 +169,11 @@ impl Model {
         );
         let is_running = self.hosts[host].running.contains_key(task.id.as_str());
         let state = if task.should_stop() {
-            self.hosts[host].running.remove(task.id.as_str());
-            TaskState::Shutdown
+            if is_running {
+                TaskState::Running
+            } else {
+                TaskState::Shutdown
+            }
         } else if is_running && task.desired_state == TaskState::Complete {
             self.hosts[host].running.remove(task.id.as_str());
             TaskState::Complete
@@ -171,7 +185,7 @@ impl Model {
             TaskState::Failed
         } else if !names.iter().all(|name| self.prepare(host, items, name)) {
             TaskState::Preparing
-        } else if task.desired_state == TaskState::Ready {
+        } else if task.desired_state == TaskState::Ready || !self.start_container(host, items, task, &names) {
             TaskState::Ready
         } else {
             for name in &names {
@@ -180,6 +194,7 @@ impl Model {
                 assert!(self.prepare(host, items, name));
                 let (service, found) = (&task.service.name, self.hosts[host].data(name));
                 let data = if self.is_pinned(service, task.slot, name) {
+                    self.note_start(task, name, found);
                     self.oracle
                         .start(&format!("{service}.{}", task.slot), name, found)
                 } else {
@@ -230,10 +245,11 @@ impl Model {
                     .contents[name]
             }
         };
+        let marker = verify_on_node::marker(item, &host.on_disk(name));
         host.install([(name.clone(), data)].into());
         host.mark(VolumeMarker {
             is_restored: step == Step::Restore,
-            ..item.expected.clone()
+            ..marker
         });
         true
     }
@@ -440,7 +456,14 @@ impl Model {
             {
                 host.mark(item.expected.clone());
             }
-            let state = verify_on_node::state(item, &host.on_disk(name));
+            let disk = DiskState {
+                was_seen: host.seen.contains(&item.expected.id),
+                ..host.on_disk(name)
+            };
+            let state = verify_on_node::state(item, &disk);
+            if disk.exists && state != VolumeState::Absent {
+                host.seen.insert(item.expected.id.clone());
+            }
             is_recorded &= state == item.state();
             report.statuses.push(VolumeStatus {
                 id: item.expected.id.clone(),

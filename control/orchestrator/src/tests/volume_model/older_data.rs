@@ -328,3 +328,11 @@ fn a_stale_copy_does_not_become_valid_by_another_rollback() {
     let history = [Move("a", 2), SnapshotThenRollBack(0), RollBack(0)];
     assert_eq!(after(false, false, &history).play(&[PowerOff(2)]), [""; 0]);
 }
+
+#[test]
+fn a_deliberate_removal_in_a_restored_swarm_waits_for_no_dead_node() {
+    let restore = [SaveSwarm, PowerOff(3), RestoreSwarm];
+    let recreate = [Remove(0), RemoveVolume(0, "a"), RemoveVolume(0, "b"), Deploy(0)];
+    let model = after(false, false, &[&restore[..], &recreate].concat());
+    assert_eq!(model.waiting(), BTreeMap::new());
+}

@@ -193,6 +193,11 @@ impl Oracle {
         users
     }
 
+    /// The slots and names whose data is not given up.
+    pub fn users_with_data(&self) -> Users {
+        self.users_where(|_, _, id| !self.lineages[&id].is_given_up)
+    }
+
     pub fn lineage(&self, user: &str, name: &str) -> Option<u64> {
         self.users.get(&(user.to_string(), name.to_string())).copied()
     }

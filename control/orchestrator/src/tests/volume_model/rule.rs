@@ -229,12 +229,17 @@ impl Model {
     }
 
     /// Checks a settled swarm: pinned tasks have their data, only pinned tasks wait, and they block no update.
+    /// A service that has a duplicate may wait in any case.
     pub fn check_rule(&mut self) {
         for (user, name, data) in self.running_pinned() {
             self.oracle.check_running(&user, &name, data);
         }
         let state = self.world.state.clone();
-        for service in state.services.values() {
+        let has_duplicate = |service: &Service| {
+            let mut others = state.services.values().filter(|other| other.id != service.id);
+            others.any(|other| other.spec.task.container.args == service.spec.task.container.args)
+        };
+        for service in state.services.values().filter(|service| !has_duplicate(service)) {
             let name = &service.spec.name;
             let waiting = Vec::from_iter(tasks_of(&state, service).filter(|task| is_waiting(task)));
             for task in &waiting {

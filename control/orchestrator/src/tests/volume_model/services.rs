@@ -49,6 +49,10 @@ pub enum ServiceEvent {
     Create(usize, Shape),
     /// Removes the first service, and creates its spec under the name of the second, which may be the same.
     Rename(usize, usize),
+    /// Like `Rename`, but keeps the first service, as `docker stack deploy` does.
+    Duplicate(usize, usize),
+    /// Like `Rename`, while the host is cut off and its containers keep running.
+    RenameWhileAway(usize, usize, usize),
     Relabel(usize, Label),
     Constrain(usize, Option<usize>),
     Drain(usize),
@@ -150,12 +154,29 @@ fn spec_of(name: &str, shape: Shape) -> ServiceSpec {
 impl Model {
     pub fn handle_service_event(&mut self, event: &ServiceEvent) {
         match *event {
-            ServiceEvent::Create(service, shape) => self.create(spec_of(SERVICES[service].0, shape)),
+            ServiceEvent::Create(service, shape) => {
+                let mut spec = spec_of(SERVICES[service].0, shape);
+                spec.task.container.args = vec![self.new_id("program")];
+                self.settle();
+                self.create(spec);
+            }
+            ServiceEvent::Duplicate(from, to) => {
+                if let Some(mut spec) = self.spec(from) {
+                    spec.name = SERVICES[to].0.to_string();
+                    self.settle();
+                    self.create(spec);
+                }
+            }
+            ServiceEvent::RenameWhileAway(host, from, to) => self.rename_while_away(host, from, to),
             ServiceEvent::Rename(from, to) => {
                 let Some(mut spec) = self.spec(from).filter(|_| from == to || self.spec(to).is_none()) else {
                     return;
                 };
+                self.settle();
                 self.handle(&Event::Remove(from));
+                if self.stop_rounds == 0 {
+                    self.settle();
+                }
                 spec.name = SERVICES[to].0.to_string();
                 self.create(spec);
             }
@@ -172,7 +193,7 @@ impl Model {
         }
     }
 
-    fn spec(&self, service: usize) -> Option<ServiceSpec> {
+    pub fn spec(&self, service: usize) -> Option<ServiceSpec> {
         let service = self.world.state.service_named(SERVICES[service].0);
         service.map(|service| service.spec.clone())
     }
@@ -185,8 +206,7 @@ impl Model {
     }
 
     /// Creates the service, and notes which pinned data it has to run with.
-    fn create(&mut self, spec: ServiceSpec) {
-        self.settle();
+    pub fn create(&mut self, spec: ServiceSpec) {
         let id = self.new_id("s");
         if !self.apply(Change::CreateService(CreateService {
             id: id.into(),

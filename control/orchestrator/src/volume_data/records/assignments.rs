@@ -57,6 +57,7 @@ fn volume_assignment(
         blocked_reason,
         users: record.users.clone(),
         state: record.state,
+        is_established: record.is_established,
     }
 }
 

@@ -51,7 +51,7 @@ pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     let on_node = |node_id: &NodeId| format!("node:{}", node_reference(state, node_id));
     let local_description = match record.state() {
         _ if !state.may_run(&record.node_id) => None,
-        VolumeState::Missing | VolumeState::Unreadable => None,
+        VolumeState::Missing | VolumeState::Absent | VolumeState::Unreadable => None,
         VolumeState::Unmarked => Some("data of unknown origin"),
         VolumeState::Mismatch if has_newer_data(record) => Some("newer data"),
         VolumeState::Mismatch => Some("older data"),
@@ -129,6 +129,9 @@ pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> S
         }
         VolumeState::Mismatch => format!("volume {name} on {host} has older data"),
         VolumeState::Unreadable => format!("volume {name} on {host} cannot be read"),
+        VolumeState::Absent => {
+            format!("volume {name} is missing on {host}, perhaps because its disk is not mounted")
+        }
         _ => format!("volume {name} is missing on {host}"),
     };
     match reason {
@@ -177,8 +180,28 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
             format!("skep volume choose {} empty", reference(state, record)),
         )
         .giving_up("the backup"),
+        _ if may_return(state, record, reason) => format!(
+            "mount the disk, and restart Docker on {}; or, if the data is lost: {}",
+            record.hostname,
+            choose_command(group, record, now)
+        )
+        .into(),
         _ => choose_command(group, record, now).into(),
     }
+}
+
+/// Whether the tasks wait for data that may return to its node.
+fn may_return(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> bool {
+    reason == Reason::Unavailable && record.state() == VolumeState::Absent && !lookup::is_lost(state, record)
+}
+
+/// Returns the command that makes the node's data the volume's data.
+pub fn choose_node_command(state: &ClusterState, record: &VolumeRecord, node_id: &NodeId) -> String {
+    format!(
+        "skep volume choose {} node:{}",
+        reference(state, record),
+        node_reference(state, node_id)
+    )
 }
 
 /// Returns the `skep volume choose` command for the volume, with all candidates.
@@ -216,5 +239,10 @@ pub fn choose_command(group: &VolumeGroup, record: &VolumeRecord, now: Option<Ti
 /// Returns the error message of a waiting task.
 pub fn error(group: &VolumeGroup, record: &VolumeRecord, reason: Reason) -> String {
     let problem = problem(group.state, record, reason);
-    format!("{problem}. Run {}", advice(group, record, reason, None))
+    let lead = if may_return(group.state, record, reason) {
+        "Choices:"
+    } else {
+        "Run"
+    };
+    format!("{problem}. {lead} {}", advice(group, record, reason, None))
 }

@@ -2,6 +2,7 @@
 //! service. `affinity.rs` reads the spec's part of the rule, and `apply/volume_records/pins.rs` stores the
 //! pins.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use skep_model::*;
@@ -71,8 +72,8 @@ pub fn is_split(state: &ClusterState, records: &[&VolumeRecord]) -> bool {
 
 /// Returns the pinned volume of the mount's name that the task runs with, although its slot has not used that
 /// volume yet. If several qualify, a service that writes takes the volume of a removed service, because it
-/// may be that service under a new name. Jobs and readers take a volume in use. In a tie, the oldest is
-/// taken.
+/// may be that service under a new name. Jobs and readers take a volume in use. Among unused volumes, the one
+/// that was used last is taken. In a tie, the oldest is taken.
 fn shared_volume<'a>(state: &'a ClusterState, task: &Task, mount: &LocalMount) -> Option<&'a VolumeRecord> {
     let candidates = shared_candidates(state, task, mount).into_iter();
     let is_own = |record: &VolumeRecord| slots_of(&record.owners, &task.service.name).next().is_some();
@@ -88,7 +89,8 @@ fn shared_volume<'a>(state: &'a ClusterState, task: &Task, mount: &LocalMount) -
         };
         let is_gone = lookup::is_gone(state, record);
         let rank = (!is_own(record), is_gone, record.owners.is_empty(), usage);
-        (rank, record.since, record.id.clone())
+        let last_use = is_unused.then_some(Reverse(record.last_started_at));
+        (rank, last_use, record.since, record.id.clone())
     })
 }
 

@@ -8,7 +8,7 @@ use skep_model::*;
 use super::group::VolumeGroup;
 use super::lookup::Affinity;
 use super::start_decision::{Decision, Reason, decide};
-use super::{assignments, candidates, lookup, pins, service_groups};
+use super::{assignments, candidates, duplicates, lookup, pins, service_groups};
 use crate::host_ports::host_ports;
 use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::{ClusterState, occupies_slot, should_run};
@@ -52,6 +52,17 @@ impl<'a> DataPlacement<'a> {
                     .exclusions
                     .extend(excluded_nodes(&group, pinned.is_some()));
             }
+        }
+        for conflict in duplicates::conflicts(state, task) {
+            if conflict.is_pinned {
+                placement.blocked.get_or_insert_with(|| conflict.error());
+            }
+            placement
+                .exclusions
+                .extend(conflict.nodes.iter().map(|&node_id| NodeExclusion {
+                    node_id: node_id.clone(),
+                    reason: conflict.error(),
+                }));
         }
         if placement.record.is_none() {
             placement

@@ -95,7 +95,7 @@ pub fn is_unavailable(state: &ClusterState, record: &VolumeRecord) -> bool {
         (true, VolumeState::Missing | VolumeState::Unmarked | VolumeState::Unreadable) => {
             !may_adopt(state, record)
         }
-        (true, found) => found == VolumeState::Mismatch,
+        (true, found) => matches!(found, VolumeState::Mismatch | VolumeState::Absent),
     }
 }
 

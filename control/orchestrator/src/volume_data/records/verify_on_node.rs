@@ -13,13 +13,18 @@ pub struct DiskState {
     /// Whether that directory has any content.
     pub has_data: bool,
     pub marker: Option<VolumeMarker>,
+    /// Whether the marker was written for another directory, such as the root of a disk that was mounted here.
+    pub is_other_dir: bool,
+    /// Whether the node has seen the volume since Docker last started. Only the node's scan knows this, so a
+    /// task on a missing volume waits until the managers have the scan's result.
+    pub was_seen: bool,
 }
 
 /// What the node must do before a task may use the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Use,
-    /// Write the expected marker (volume id and generation) beside the data.
+    /// Write the [`marker`] (volume id and generation) beside the data.
     Mark,
     /// Do nothing yet, because Docker creates the volume together with the container.
     Create,
@@ -40,6 +45,7 @@ pub fn step(assignment: &VolumeAssignment, disk: &DiskState) -> Step {
         _ if state == VolumeState::External => Step::Use,
         _ if !assignment.blocked_reason.is_empty() => Step::Wait(assignment.blocked_reason.clone()),
         _ if state == VolumeState::InPlace => Step::Use,
+        _ if state == VolumeState::Absent => Step::Wait(format!("volume {name} is missing on this node")),
         _ if is_resumed(assignment, disk) => Step::Mark,
         _ if is_newer => Step::Wait(format!("volume {name} is newer than the managers' record of it")),
         VolumeSource::Adopt if !disk.exists => Step::Create,
@@ -57,6 +63,7 @@ pub fn step(assignment: &VolumeAssignment, disk: &DiskState) -> Step {
 pub fn state(assignment: &VolumeAssignment, disk: &DiskState) -> VolumeState {
     match matching_marker(assignment, disk) {
         _ if disk.is_external => VolumeState::External,
+        _ if is_absent(assignment, disk) => VolumeState::Absent,
         Some(marker) if marker.satisfies(&assignment.expected) => VolumeState::InPlace,
         _ if is_resumed(assignment, disk) => VolumeState::Unknown,
         _ if assignment.source() == VolumeSource::Existing && disk.exists => VolumeState::Unknown,
@@ -64,6 +71,28 @@ pub fn state(assignment: &VolumeAssignment, disk: &DiskState) -> VolumeState {
         Some(_) => VolumeState::Mismatch,
         None => VolumeState::Unmarked,
     }
+}
+
+/// Returns the marker to write for [`Step::Mark`].
+pub fn marker(assignment: &VolumeAssignment, disk: &DiskState) -> VolumeMarker {
+    VolumeMarker {
+        is_resumed: is_resumed(assignment, disk),
+        ..assignment.expected.clone()
+    }
+}
+
+/// Whether the volume has no data, and a disk that is not mounted may be the reason. A volume is known to be
+/// gone only if it vanished while Docker ran.
+fn is_absent(assignment: &VolumeAssignment, disk: &DiskState) -> bool {
+    let was_here = !matches!(
+        assignment.state(),
+        VolumeState::Unknown | VolumeState::Missing | VolumeState::External
+    );
+    let may_be_unmounted = match matching_marker(assignment, disk) {
+        Some(_) => disk.is_other_dir,
+        None => was_here && !disk.was_seen,
+    };
+    assignment.is_established && !disk.has_data && may_be_unmounted
 }
 
 /// Returns the marker on disk, if it belongs to this volume and the directory exists.

@@ -1,0 +1,99 @@
+//! Tests services that run the same program on one volume, as after a rename in a stack file.
+
+use super::volume_sharing::{nodes_after, shown_after};
+
+const DB: &str = "service create db --volume data --delay 0";
+const RENAMED: &str = "advance 61 & service create new --volume data --program db --image busybox:2";
+const ERROR: &str = "service db uses volume data, and service new is a duplicate of it";
+
+#[test]
+fn a_duplicate_waits_while_the_original_has_replicas() {
+    let tasks = shown_after(&[DB, RENAMED], "tasks");
+    assert!(
+        tasks.contains(ERROR) && tasks.contains("docker service rm db"),
+        "{tasks}"
+    );
+    // The original has no running task for a while, or for good.
+    for event in [
+        "task db.1 failed",
+        "service update db --constraint node.hostname==none",
+    ] {
+        assert_eq!(nodes_after("new", &[DB, RENAMED, event]), "-", "{event}");
+    }
+    let lost = [DB, RENAMED, "node down n1", "node rm n1"];
+    assert_eq!(["db", "new"].map(|name| nodes_after(name, &lost)), ["n2", "-"]);
+    for event in [
+        "service rm db",
+        "service update db --replicas 0",
+        "service update new --label skep.volume.shared=true",
+        "service update db --label skep.volume.shared=true",
+    ] {
+        assert_eq!(nodes_after("new", &[DB, RENAMED, event]), "n1", "{event}");
+    }
+}
+
+#[test]
+fn an_original_that_is_scaled_up_again_waits_for_the_running_duplicate() {
+    let scale = |replicas| format!("service update db --replicas {replicas}");
+    let commands = [DB, RENAMED, &scale(0), &scale(1)];
+    assert_eq!(
+        ["db", "new"].map(|name| nodes_after(name, &commands)),
+        ["-", "n1"]
+    );
+}
+
+#[test]
+fn a_duplicate_waits_in_every_mode_and_says_why() {
+    for options in [
+        "--constraint node.hostname==n1",
+        "--constraint node.hostname==n1 --label skep.volume.affinity=false",
+        "--order start-first",
+        "--replicas 3",
+        "--global true",
+    ] {
+        let commands = [DB, RENAMED].map(|command| format!("{command} {options}"));
+        let tasks = shown_after(&[&commands[0], &commands[1]], "tasks");
+        let mut new = tasks.lines().filter(|line| line.contains("  new.")).peekable();
+        assert!(
+            new.peek().is_some() && new.all(|line| line.contains(ERROR)),
+            "{options}: {tasks}"
+        );
+    }
+}
+
+#[test]
+fn other_services_follow_the_data() {
+    for options in ["--image nginx", "--program backup", "--env A=1"] {
+        assert_eq!(
+            nodes_after("new", &[DB, &format!("{RENAMED} {options}")]),
+            "n1",
+            "{options}"
+        );
+    }
+    let elsewhere = format!("{RENAMED} --constraint node.hostname==n2");
+    assert_eq!(nodes_after("new", &[DB, &elsewhere]), "n2");
+}
+
+#[test]
+fn services_of_one_deployment_are_no_duplicates() {
+    let node = |first: &str, second: &str, seconds: u32| {
+        let stack = "--volume data --program db --label com.docker.stack.namespace";
+        let db = format!("service create db {stack}={first}");
+        nodes_after(
+            "new",
+            &[
+                &db,
+                &format!("advance {seconds} & service create new {stack}={second}"),
+            ],
+        )
+    };
+    assert_eq!(
+        [node("a", "a", 59), node("a", "a", 61), node("a", "b", 1)],
+        ["n1", "-", "-"]
+    );
+    let [first, second] = [1, 2].map(|number| format!("a --label skep.stack.deployment={number}.0"));
+    assert_eq!(
+        [node(&first, &first, 600), node(&first, &second, 600)],
+        ["n1", "-"]
+    );
+}

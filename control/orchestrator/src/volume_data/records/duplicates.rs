@@ -1,0 +1,184 @@
+//! Keeps a service from writing to a volume beside its *duplicate*: another service with the same image (of any
+//! tag), entrypoint, arguments, environment and writable mount. Renaming a service in a stack file creates a
+//! duplicate, because `docker stack deploy` keeps the old service.
+//!
+//! The newer service waits while the older one has replicas. The older one waits only while the newer one runs,
+//! which happens if it was scaled to 0 meanwhile.
+
+use std::collections::BTreeSet;
+
+use skep_model::api::advice::Advice;
+use skep_model::kept_labels::KEEP_SHARED_LABEL;
+use skep_model::*;
+
+use super::{lookup, pins};
+use crate::labels;
+use crate::placement_labels::SHARED_LABEL;
+use crate::state::*;
+use crate::volume_data::bind_mounts::is_within;
+use crate::volume_data::local_volumes;
+
+/// Services of one stack that are created within this time come from one stack file.
+const DEPLOYMENT_PERIOD: Nanos = 60 * SECOND;
+
+/// A volume that a task must leave to a duplicate of its service.
+pub struct Conflict<'a> {
+    service: &'a Service,
+    duplicate: &'a Service,
+    volume: String,
+    /// The nodes on which the duplicate uses the volume.
+    pub nodes: BTreeSet<&'a NodeId>,
+    /// Whether the task is pinned to the duplicate's volume, and so can run nowhere else.
+    pub is_pinned: bool,
+}
+
+impl Conflict<'_> {
+    pub fn problem(&self) -> String {
+        format!(
+            "service {} uses volume {}, and service {} is a duplicate of it",
+            self.duplicate.spec.name, self.volume, self.service.spec.name
+        )
+    }
+
+    pub fn advice(&self) -> Advice {
+        let name = &self.duplicate.spec.name;
+        Advice::new(
+            format!(
+                "if both can safely write to the same files, as a database cannot: docker service update --detach \
+                 --label-add {SHARED_LABEL}=true --label-add {KEEP_SHARED_LABEL}=true {}; or remove {name}, which keeps the volume",
+                self.service.spec.name
+            ),
+            format!("docker service rm {name}"),
+        )
+    }
+
+    /// The error of the waiting task.
+    pub fn error(&self) -> String {
+        format!("{}. Choices: {}", self.problem(), self.advice())
+    }
+}
+
+/// Returns the volumes that the task must leave to duplicates of its service.
+pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> {
+    let Some(service) = state.services.get(&task.service_id) else {
+        return Vec::new();
+    };
+    let mut conflicts = Vec::new();
+    for mount in task.spec.container.mounts.iter().filter(|mount| !mount.read_only) {
+        let others = state.services.by(By::Writes, &mount.source);
+        for duplicate in others.filter(|other| is_duplicate(service, other, mount)) {
+            let Some(volume) = volume_of(state, task, mount) else {
+                continue;
+            };
+            let is_older = duplicate.meta.created_at < service.meta.created_at;
+            let reserved = reserved_records(state, duplicate, &volume).filter(|_| is_older);
+            let reserved = Vec::from_iter(reserved);
+            let mut nodes = BTreeSet::from_iter(reserved.iter().map(|record| &record.node_id));
+            let tasks = state.tasks.by(By::Service, &duplicate.id).filter(|other| {
+                let is_due = is_older && should_run(other) && !has_ended(other) && !other.node_id.is_empty();
+                // The node itself waits for a task that is removed.
+                let is_live = local_volumes::is_live(other) && other.desired_state < TaskState::Remove;
+                (is_due || is_live) && local_volumes::writes(state, other, &volume)
+            });
+            nodes.extend(tasks.map(|other| &other.node_id));
+            let is_taken = |record: &&VolumeRecord| record.name == volume && nodes.contains(&record.node_id);
+            if !nodes.is_empty() {
+                conflicts.push(Conflict {
+                    is_pinned: pins::task_records(state, task).iter().any(is_taken),
+                    service,
+                    duplicate,
+                    volume,
+                    nodes,
+                });
+            }
+        }
+    }
+    conflicts
+}
+
+/// Whether the user has accepted that other tasks write to the service's volumes.
+pub fn is_shared(spec: &ServiceSpec) -> bool {
+    labels::flag(&spec.labels, SHARED_LABEL) == Some(true)
+}
+
+/// The name of the local volume or labelled directory that the mount refers to.
+fn volume_of(state: &ClusterState, task: &Task, mount: &Mount) -> Option<String> {
+    if mount.is_local_volume() {
+        return Some(local_volumes::expanded(state, task, &mount.source));
+    }
+    let mut dirs = local_volumes::labelled_dirs(state, task);
+    dirs.find(|dir| is_within(&mount.source, dir)).map(str::to_string)
+}
+
+/// The volumes of this name that the service is pinned to, if it has replicas.
+fn reserved_records<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+    name: &str,
+) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    let has_replicas = mode_of(&service.spec) == "replicated" && replicas_of(&service.spec) > 0;
+    let is_user = |user: &String| lookup::parse_user(user).is_some_and(|(name, _)| name == service.spec.name);
+    local_volumes::named(state, name).filter(move |record| {
+        has_replicas && record.state() != VolumeState::External && record.users.iter().any(is_user)
+    })
+}
+
+/// Whether `other` runs the same program as `service` on this mount of `service`, and the user has not asked
+/// for that.
+fn is_duplicate(service: &Service, other: &Service, mount: &Mount) -> bool {
+    let [ours, theirs] = [service, other].map(|service| &service.spec.task.container);
+    let is_same_mount = |theirs: &Mount| {
+        !theirs.read_only
+            && (&theirs.source, &theirs.target) == (&mount.source, &mount.target)
+            && theirs.volume.subpath == mount.volume.subpath
+    };
+    service.id != other.id
+        && repository(&ours.image) == repository(&theirs.image)
+        && (&ours.command, &ours.args) == (&theirs.command, &theirs.args)
+        && BTreeSet::from_iter(&ours.env) == BTreeSet::from_iter(&theirs.env)
+        && theirs.mounts.iter().any(is_same_mount)
+        && !is_shared(&service.spec)
+        && !is_shared(&other.spec)
+        && !were_created_together(service, other)
+}
+
+fn were_created_together(one: &Service, other: &Service) -> bool {
+    let stack = one.spec.labels.get(STACK_LABEL);
+    let is_same_stack = stack.is_some() && stack == other.spec.labels.get(STACK_LABEL);
+    let is_same_deployment = one
+        .meta
+        .created_at
+        .saturating_sub(other.meta.created_at)
+        .saturating_abs()
+        < DEPLOYMENT_PERIOD
+        || one.first_deployment.is_some() && one.first_deployment == other.first_deployment;
+    is_same_stack && is_same_deployment || one.import.is_some() && other.import.is_some()
+}
+
+/// The image's name without its tag, its digest and Docker Hub's default prefixes.
+fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    let name = untagged.map_or(name, |(name, _)| name);
+    name.trim_start_matches("docker.io/")
+        .trim_start_matches("library/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_has_no_tag_and_no_digest() {
+        for image in [
+            "postgres",
+            "postgres:17@sha256:ab",
+            "docker.io/library/postgres:16",
+        ] {
+            assert_eq!(repository(image), "postgres");
+        }
+        for image in ["host:5000/db", "host:5000/db:1"] {
+            assert_eq!(repository(image), "host:5000/db");
+        }
+    }
+}
