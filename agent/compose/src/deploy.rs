@@ -1,7 +1,7 @@
 //! The steps of a deployment: translate and check the project, build its images, show the changes, and apply
 //! them. Nothing changes in the swarm before every check has passed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -13,7 +13,7 @@ use skep_orchestrator::{labels, local_image};
 use crate::core::deployment::Deployment;
 use crate::core::desired_stack::{Report, Stack, StackService};
 use crate::core::image::{self, Distribution, ResolveImage};
-use crate::core::plan::{Step, obsolete_services};
+use crate::core::plan::{Step, obsolete_services, orphan_conflicts};
 use crate::core::swarm_state::Swarm;
 use crate::core::translate::translate;
 use crate::core::{kept_volumes, platforms, takeover, unsupported, update_order};
@@ -50,6 +50,12 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         .iter()
         .map(|network| format!("+ network {}", network.name))
         .collect();
+    changes.extend(
+        stack
+            .attachable_networks
+            .iter()
+            .map(|name| format!("~ network {name}\n    attachable")),
+    );
     changes.extend(compare_secrets_and_configs(&stack, &swarm, &mut reasons, &mut report).await?);
     report.errors.extend(manager::check(&stack, &removed).await?);
     report.check()?;
@@ -151,6 +157,9 @@ async fn store_objects(
     for network in &stack.new_networks {
         manager::create_network(network).await?;
     }
+    for network in &stack.attachable_networks {
+        manager::make_attachable(network).await?;
+    }
     store_secrets_and_configs(stack, swarm, steps).await?;
     if let Some(deployment) = deployment {
         let record = deployment.to_config(&stack.name)?;
@@ -170,7 +179,8 @@ fn print_placement(stack: &Stack, steps: &[Step], swarm: &Swarm) {
     }
 }
 
-/// Returns the services that `--prune` removes. Without that option, warns about them.
+/// Returns the services that `--prune` removes. Without that option, warns about them, and refuses a new
+/// service that writes to their volumes.
 fn find_removed<'a>(
     compose: &Compose,
     stack: &Stack,
@@ -197,6 +207,7 @@ fn find_removed<'a>(
     if prune {
         return gone;
     }
+    report.errors.extend(orphan_conflicts(stack, swarm, &gone));
     for service in gone {
         report.warn(format!(
             "the project has no service {}: --prune removes it",
@@ -254,6 +265,7 @@ async fn plan(
     let mut resolved = BTreeMap::new();
     let mut planned = Vec::new();
     let mut orders = Vec::new();
+    let mut missing_images = BTreeSet::new();
     for mut service in services {
         let existing = swarm.service(&service.spec.name);
         let mut reasons = reasons.remove(&service.spec.name).unwrap_or_default();
@@ -278,11 +290,12 @@ async fn plan(
         {
             reasons.push(format!("new build of {}", existing.spec.task.container.image));
         }
-        image_volumes::keep(&mut service.spec, swarm, options.dry_run).await;
+        image_volumes::keep(&mut service.spec, swarm, options.dry_run, &mut missing_images).await;
         let has_check = image_has_check(&service.spec, existing).await;
         orders.extend(update_order::choose(&mut service, has_check));
         planned.push((service, existing, reasons));
     }
+    image_volumes::warn_about_missing(&missing_images, swarm);
     let specs = planned.iter_mut().map(|(service, ..)| &mut service.spec);
     platforms::share(specs.collect(), swarm.platform())?;
     let steps = planned.into_iter().map(|(service, existing, reasons)| {

@@ -2,6 +2,8 @@
 //! Engine that has the image knows them, so a missing image is pulled on the manager. Also warns about new
 //! volumes that may not get an image's files.
 
+use std::collections::BTreeSet;
+
 use skep_host::say_error;
 use skep_model::{Platform, ServiceMode, ServiceSpec};
 
@@ -10,11 +12,12 @@ use crate::core::swarm_state::Swarm;
 use crate::core::{image_files, kept_volumes, platforms};
 use crate::io::images;
 
-/// Adds a mount for each volume of the service's image. A dry run pulls nothing.
+/// Adds a mount for each volume of the service's image. A dry run pulls nothing, and adds the image to
+/// `missing` instead.
 ///
 /// If the manager cannot get the image, this function warns, and keeps the volumes of the deployed service. The
 /// service may still run, because other nodes may have the image.
-pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool) {
+pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool, missing: &mut BTreeSet<String>) {
     if !kept_volumes::is_enabled(spec) {
         return;
     }
@@ -22,25 +25,39 @@ pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool) {
     let has_tasks = !matches!(&spec.mode, Some(ServiceMode::Replicated(mode)) if mode.replicas == Some(0));
     let node = &swarm.node;
     let found = match images::volumes(image).await {
-        Ok(paths) => Ok(paths),
-        Err(_) if is_dry_run || !has_tasks => Err(format!(
-            "{node} lacks {image}, so the plan may miss volumes that this image declares"
-        )),
-        Err(_) => pull(spec, swarm).await.map_err(|error| {
-            format!(
-                "{node} cannot pull {image}: {error:#}. If this image declares a VOLUME, {} may lose that data \
+        Ok(paths) => Some(paths),
+        Err(_) if is_dry_run || !has_tasks => {
+            missing.insert(image.clone());
+            None
+        }
+        Err(_) => {
+            let warn = |error: &anyhow::Error| {
+                say_error!(
+                    "warning: {node} cannot pull {image}: {error:#}. If this image declares a VOLUME, {} may lose that data \
                 at each restart. Check the image's name, pass --with-registry-auth, or list the paths under volumes",
-                spec.name
-            )
-        }),
+                    spec.name
+                )
+            };
+            pull(spec, swarm).await.inspect_err(warn).ok()
+        }
     };
-    let paths = found.unwrap_or_else(|warning| {
-        say_error!("warning: {warning}");
+    let paths = found.unwrap_or_else(|| {
         let existing = swarm.service(&spec.name).into_iter();
         let kept = existing.flat_map(|service| kept_volumes::mounts(&service.spec));
         kept.map(|mount| mount.target.clone()).collect()
     });
     kept_volumes::add(spec, paths.iter().map(String::as_str));
+}
+
+/// Warns once about all images that [`keep`] has not pulled.
+pub fn warn_about_missing(images: &BTreeSet<String>, swarm: &Swarm) {
+    if !images.is_empty() {
+        say_error!(
+            "warning: the plan may miss volumes that these images declare, because {} lacks them: {}",
+            swarm.node,
+            Vec::from_iter(images.iter().map(String::as_str)).join(", ")
+        );
+    }
 }
 
 /// Warns about each [late mount](image_files::LateMount), unless its image has nothing at the mount's target.

@@ -4,5 +4,5 @@ pub mod compose;
 pub mod images;
 pub mod logins;
 pub mod manager;
-mod nodes;
+pub mod nodes;
 pub mod project_files;

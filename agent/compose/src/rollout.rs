@@ -8,13 +8,13 @@ use anyhow::{Context, anyhow, ensure};
 use skep_client::docker_api::{Service, Task};
 use skep_host::say_error;
 use skep_model::{ServiceSpec, TaskState, UpdateState};
-use skep_orchestrator::state::is_job;
+use skep_orchestrator::state::{is_job, node_name};
 use skep_orchestrator::{deployment_label, labels, local_image};
 use tokio::time::{Instant, sleep};
 
 use crate::core::plan::{Action, Step};
 use crate::core::progress::{Failure, Phase, Progress, task_error};
-use crate::io::manager;
+use crate::io::{manager, nodes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -212,6 +212,13 @@ async fn explain(spec: &ServiceSpec, failure: Failure) -> anyhow::Error {
     let mut text = format!("{}: {}", spec.name, failure.reason);
     if let Some(task) = &failure.task {
         text += &format!("\ntask {}: {}", task.id, describe_task_error(task).await);
+        match nodes::read().await {
+            Ok(nodes) => {
+                let node = nodes.iter().find(|node| node.id == task.node_id);
+                text.extend(node.map(|node| format!("\nnode: {}", node_name(node))));
+            }
+            Err(error) => text += &format!("\ncannot read its node: {error:#}"),
+        }
     }
     // A rejected or unscheduled task has no container, and so no log.
     if let Some(task) = failure

@@ -23,6 +23,11 @@ use super::{DEFAULT_TIMEOUT, Fixture};
 
 pub const TESTS: &[Test<Fixture>] = &[
     gate("compose_accepts_a_stack_file", accepts_a_stack_file),
+    slow("compose_protects_volumes", protects_volumes),
+    slow(
+        "compose_makes_a_network_attachable_later",
+        makes_a_network_attachable_later,
+    ),
     slow(
         "compose_group_moves_as_a_whole",
         placement::group_moves_as_a_whole,
@@ -168,6 +173,64 @@ fn accepts_a_stack_file(fixture: &Fixture) -> Result<()> {
         fixture.docker(&["network", "rm", "exported-outer"]).map(Some)
     })?;
     Ok(())
+}
+
+fn makes_a_network_attachable_later(fixture: &Fixture) -> Result<()> {
+    let project = Project::new(fixture, "later")?;
+    let file = "services: {web: {image: busybox, command: sleep 999, stop_grace_period: 0s}}\n";
+    project.write("compose.yaml", file)?;
+    project.deploy(&[])?.ok()?;
+    let run = ["run", "--rm", "--network", "later_default", "busybox", "true"];
+    for node in &fixture.cluster.nodes {
+        let error = node.docker(&run)?.refused()?;
+        ensure!(error.contains("'attachable: true'"), "{error}");
+    }
+    project.write(
+        "compose.yaml",
+        &format!("{file}networks: {{default: {{attachable: true}}}}"),
+    )?;
+    let plan = project.deploy(&[])?.ok()?;
+    ensure!(plan.contains("~ network later_default"), "{plan}");
+    fixture.node(1).wait_until_all_applied()?;
+    for node in &fixture.cluster.nodes {
+        node.docker_ok(&run)?;
+    }
+    until("the removal of the stack", DEFAULT_TIMEOUT, || {
+        fixture.docker(&["stack", "rm", "later"]).map(Some)
+    })?;
+    swarm::wait_for_removal(&fixture.cluster, "later_web", DEFAULT_TIMEOUT)
+}
+
+fn protects_volumes(fixture: &Fixture) -> Result<()> {
+    let project = Project::new(fixture, "guard")?;
+    let write = |name: &str| {
+        let service = "{image: busybox, command: sleep 999, stop_grace_period: 0s, volumes: ['data:/data']}";
+        let volumes = "{data: {external: true, name: guarded}}";
+        project.write(
+            "compose.yaml",
+            &format!("services: {{{name}: {service}}}\nvolumes: {volumes}"),
+        )
+    };
+    write("db")?;
+    let error = project.deploy(&[])?.refused()?;
+    ensure!(
+        error.contains("external volume guarded was not found on any node"),
+        "{error}"
+    );
+    fixture.node(2).docker_ok(&["volume", "create", "guarded"])?;
+    project.deploy(&[])?.ok()?;
+    write("postgres")?;
+    let error = project.deploy(&[])?.refused()?;
+    ensure!(
+        error.contains("of service guard_db") && error.contains("--prune"),
+        "{error}"
+    );
+    project.deploy(&["--prune"])?.ok()?;
+    let tasks = swarm::containers(&fixture.cluster, "guard_postgres")?;
+    ensure!(tasks.len() == 1 && tasks[0].node == 2, "{tasks:?}");
+    fixture.docker(&["stack", "rm", "guard"])?;
+    swarm::wait_for_removal(&fixture.cluster, "guard_postgres", DEFAULT_TIMEOUT)?;
+    fixture.node(2).docker_ok(&["volume", "rm", "guarded"]).map(drop)
 }
 
 fn reports_all_errors_and_changes_nothing(fixture: &Fixture) -> Result<()> {

@@ -1,7 +1,7 @@
 //! The result of a translation: the objects that the stack should have, and the errors and warnings for the
 //! user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use serde::Serialize;
@@ -22,6 +22,8 @@ pub struct Stack {
     pub services: Vec<StackService>,
     /// The networks that do not exist yet.
     pub new_networks: Vec<NetworkRequest>,
+    /// The names of the existing networks that become attachable.
+    pub attachable_networks: BTreeSet<String>,
     /// The secrets and configs whose content comes from the project.
     pub secrets_and_configs: BTreeMap<(SecretOrConfigKind, String), SecretOrConfigSpec>,
     /// The plan's entries about the services that must share a node, or must run on a certain node.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
-use skep_model::ServiceSpec;
+use skep_model::{MountKind, ServiceSpec};
 use skep_orchestrator::{deployment_label, service_defaults};
 
 use super::desired_stack::IMAGE_LABEL;
@@ -15,6 +15,7 @@ const SHOWN: [&str; 4] = ["Image", "Replicas", "Ports", "Constraints"];
 /// Returns one text for each changed field, such as `Replicas: 2 -> 3`. Setting a field to its default value
 /// does not count as a change.
 pub fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let replaced = replaced_volumes(old, new);
     let old = fields(old);
     let new = fields(new);
     let changed = changed_keys(&old, &new).into_iter().map(|key| {
@@ -28,7 +29,27 @@ pub fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
             _ => key.to_string(),
         }
     });
-    changed.collect()
+    changed.chain(replaced).collect()
+}
+
+/// Names the volumes that the new spec replaces with others. The service then starts without their data.
+fn replaced_volumes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let mounts = old.task.container.mounts.iter();
+    let named = mounts.filter(|mount| mount.kind() == MountKind::Volume && !mount.source.is_empty());
+    let replaced = named.filter_map(|old| {
+        let mut mounts = new.task.container.mounts.iter();
+        let new = mounts.find(|new| new.target == old.target && new.source != old.source)?;
+        let source = if new.source.is_empty() {
+            "an empty mount"
+        } else {
+            &new.source
+        };
+        Some(format!(
+            "{}: {} -> {source}. The data in {1} is not copied",
+            old.target, old.source
+        ))
+    });
+    replaced.collect()
 }
 
 fn changed_keys<'a>(old: &'a Map<String, Value>, new: &'a Map<String, Value>) -> Vec<&'a str> {

@@ -4,10 +4,11 @@
 //! needs. A deployment is stateless, so it can be run again after an interruption.
 
 use skep_client::docker_api::{Service, Task};
-use skep_model::{RestartCondition, ServiceId, ServiceSpec, TaskState, compose_names};
+use skep_model::{MountKind, RestartCondition, ServiceId, ServiceSpec, TaskState, compose_names};
 use skep_orchestrator::cron::SCHEDULE_LABEL;
 use skep_orchestrator::lifecycle;
 use skep_orchestrator::state::is_job;
+use skep_orchestrator::volume_data::records::duplicates::is_shared;
 
 use super::desired_stack::{Stack, StackService};
 use super::diff;
@@ -131,6 +132,38 @@ pub fn obsolete_services<'a>(stack: &Stack, swarm: &'a Swarm, keys: &[String]) -
                 .all(|key| compose_names::service(&stack.name, key) != old.spec.name)
     };
     swarm.services.iter().filter(is_obsolete).collect()
+}
+
+/// Returns an error for each new service that writes to a volume of an `orphans` service, which the project no
+/// longer has. The new service is probably the old one under a new name, so both would run on the same files.
+pub fn orphan_conflicts(stack: &Stack, swarm: &Swarm, orphans: &[&Service]) -> Vec<String> {
+    let specs = stack.services.iter().map(|service| &service.spec);
+    let new = specs.filter(|spec| swarm.service(&spec.name).is_none() && !is_shared(spec));
+    let conflict = |new: &ServiceSpec, old: &ServiceSpec| {
+        let volume = written_volumes(new).find(|name| written_volumes(old).any(|other| other == *name))?;
+        Some(format!(
+            "the new service {} writes to volume {volume} of service {}, which the project no longer has. \
+             Deploy with --prune, which removes that service and keeps the volume",
+            new.name, old.name
+        ))
+    };
+    let orphans = || orphans.iter().filter(|old| !is_shared(&old.spec));
+    new.flat_map(|new| orphans().filter_map(move |old| conflict(new, &old.spec)))
+        .collect()
+}
+
+/// The names of the volumes that the service writes to, except those that are named after the service or task.
+fn written_volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let mounts = spec.task.container.mounts.iter();
+    let written = mounts.filter(|mount| mount.kind() == MountKind::Volume && !mount.read_only);
+    let is_own = |name: &str| {
+        [".Service.", ".Task.ID", ".Task.Name"]
+            .iter()
+            .any(|field| name.contains(field))
+    };
+    written
+        .map(|mount| mount.source.as_str())
+        .filter(move |name| !name.is_empty() && !is_own(name))
 }
 
 /// Whether the restart policy can leave a slot without a task. [`Step::rerun_script`] handles the tasks that

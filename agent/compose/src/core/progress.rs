@@ -205,6 +205,10 @@ impl Progress {
             };
             return Err(self.failure(reason.to_string(), named.next().copied()));
         }
+        if let Some(task) = current.iter().find(|task| is_lost_job(&service.spec, task)) {
+            let reason = "its node is down or drained, and the job is not restarted. Deploy again to run it";
+            return Err(self.failure(reason.to_string(), Some(task)));
+        }
         let limit = match &service.spec.task.restart {
             Some(policy) if policy.condition() == RestartCondition::None => 1,
             Some(policy) if policy.max_attempts != 0 => (policy.max_attempts as usize).saturating_add(1),
@@ -365,4 +369,14 @@ fn has_failed(spec: &ServiceSpec, task: &Task) -> bool {
         TaskState::Failed | TaskState::Rejected => true,
         state => state == TaskState::Complete && must_run,
     }
+}
+
+/// Whether the swarm has given up a job's task before it ended, and will not replace it.
+fn is_lost_job(spec: &ServiceSpec, task: &Task) -> bool {
+    let policy = spec.task.restart.as_ref();
+    matches!(spec.mode, Some(ServiceMode::ReplicatedJob(_)))
+        && policy.is_some_and(|policy| policy.condition() == RestartCondition::None)
+        && task.desired_state == TaskState::Shutdown
+        && task.status.state != TaskState::Complete
+        && !has_failed(spec, task)
 }

@@ -26,10 +26,6 @@ pub struct Swarm {
     pub configs: Vec<SecretOrConfig>,
     pub records: Vec<RecordedVolume>,
     pub volumes: UnrecordedVolumes,
-    /// The names of all volumes on the nodes that responded, including volumes that the swarm has recorded.
-    /// The set is filled only if some node did not respond, and the project has a volume that no service
-    /// mounts yet.
-    pub found_volumes: BTreeSet<String>,
 }
 
 impl Swarm {
@@ -72,11 +68,11 @@ impl Swarm {
         mounts.any(|mount| mount.source == volume)
     }
 
-    /// Whether a service mounts the volume, or a node is known to have it.
+    /// Whether a service mounts the volume, or a node or a backup is known to have it.
     pub fn knows_volume(&self, name: &str) -> bool {
         self.is_mounted(name)
             || self.records.iter().any(|record| record.name == name)
-            || self.found_volumes.contains(name)
+            || self.volumes.known_names.contains(name)
             || self.volumes.volumes.iter().any(|volume| volume.name == name)
     }
 

@@ -113,6 +113,7 @@ fn run(services: &Value, swarm: &Swarm, is_remote: bool) -> (Stack, Report) {
         "networks": {"default": {"name": "shop_default", "driver": "bridge", "internal": true}},
         "volumes": {
             "data": {"name": "shop_data"},
+            "foreign": {"name": "foreign", "external": true},
             "memory": {"name": "memory", "driver_opts": {"type": "tmpfs", "device": "tmpfs"}},
             "nfs": {"name": "nfs", "driver_opts": {"type": "nfs", "device": ":/export"}},
             "disk": {"name": "disk", "driver_opts": {"type": "none", "o": "bind", "device": "/srv/disk"}},
@@ -409,9 +410,9 @@ fn an_unreachable_node_blocks_only_an_unknown_volume() {
     let mut placed = web.clone();
     placed["deploy"] = json!({"placement": {"constraints": ["node.role==manager"]}});
     assert_eq!(errors(placed, &swarm, false), "");
-    swarm.found_volumes.insert("shop_data".to_string());
+    swarm.volumes.known_names.insert("shop_data".to_string());
     assert_eq!(errors(web.clone(), &swarm, false), "");
-    swarm.found_volumes.clear();
+    swarm.volumes.known_names.clear();
     swarm.services.push(deployed(spec(web.clone())));
     assert_eq!(errors(web, &swarm, false), "");
 }

@@ -8,11 +8,9 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use skep_client::docker_api::{SecretOrConfig, Service, Task, demultiplex_log};
 use skep_client::{delete, escape, get, get_bytes, post, with_registry_auth};
-use skep_host::say_error;
 use skep_model::api::images::ImageStatus;
 use skep_model::api::secrets::{ContentRequest, ContentResponse};
 use skep_model::api::stack::{StackCheck, UnrecordedVolumes};
-use skep_model::api::volumes::VolumeList;
 use skep_model::{
     STACK_LABEL, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, ServiceSpec, TaskId,
 };
@@ -68,17 +66,6 @@ pub async fn read_swarm(project: &Project) -> anyhow::Result<Swarm> {
     {
         let services: Vec<Service> = get("/services").await?;
         swarm.publishers = services.into_iter().map(|service| service.spec).collect();
-    }
-    let has_new_volume = project
-        .volumes
-        .values()
-        .any(|volume| !swarm.is_mounted(&volume.name));
-    // List the volumes only if necessary. The request is slow, because each node measures the size of its
-    // volumes.
-    if has_new_volume && !swarm.volumes.unreachable.is_empty() {
-        say_error!("Listing the volumes of all nodes");
-        let list: VolumeList = skep_client::get_from_nodes("/skep/volumes").await?;
-        swarm.found_volumes = list.volumes.into_iter().map(|volume| volume.name).collect();
     }
     swarm.replace_ids();
     Ok(swarm)
@@ -155,6 +142,13 @@ pub async fn create_network(network: &NetworkRequest) -> anyhow::Result<()> {
     created
         .map(drop)
         .with_context(|| format!("create network {}", network.name))
+}
+
+pub async fn make_attachable(network: &str) -> anyhow::Result<()> {
+    let changed = post::<IgnoredAny>(&format!("/skep/networks/{network}/attachable"), &json!({})).await;
+    changed
+        .map(drop)
+        .with_context(|| format!("make network {network} attachable"))
 }
 
 /// Compares new content with that of an existing secret or config. Unless `dry_run` is set, stores the

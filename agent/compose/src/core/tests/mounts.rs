@@ -5,8 +5,9 @@ use skep_model::{MountKind, ServiceSpec};
 
 use super::placement::{mounting, on};
 use super::{constraints, deployed, errors, run, spec, swarm};
+use crate::core::plan::{obsolete_services, orphan_conflicts};
 use crate::core::swarm_state::Swarm;
-use crate::core::{image_files, kept_volumes};
+use crate::core::{diff, image_files, kept_volumes};
 
 fn kept(spec: &ServiceSpec) -> Vec<&str> {
     kept_volumes::mounts(spec)
@@ -160,6 +161,45 @@ fn a_mount_is_late_if_another_service_can_write_to_its_new_volume_first() {
     });
     assert_eq!(late(&services, &swarm()), "web:1 writer:1");
     let mut with_volume = swarm();
-    with_volume.found_volumes.insert("shop_data".to_string());
+    with_volume.volumes.known_names.insert("shop_data".to_string());
     assert_eq!(late(&services, &with_volume), "");
+}
+
+fn with_volume(name: &str, read_only: bool) -> Value {
+    json!({"volumes": [{"type": "volume", "source": name, "target": "/data", "read_only": read_only}]})
+}
+
+#[test]
+fn a_missing_external_volume_is_refused() {
+    let mut swarm = swarm();
+    let error = |swarm: &Swarm| errors(with_volume("foreign", false), swarm, false);
+    assert!(error(&swarm).starts_with("external volume foreign was not found on any node. "));
+    swarm.volumes.unreachable.push("node2".to_string());
+    assert!(error(&swarm).contains("on any node (node2 did not respond)"));
+    swarm.volumes.known_names.insert("foreign".to_string());
+    assert_eq!(error(&swarm), "");
+}
+
+#[test]
+fn a_new_service_must_not_write_to_the_volume_of_an_orphan() {
+    let mut swarm = swarm();
+    swarm.services.push(deployed(spec(with_volume("data", false))));
+    let conflicts = |service: Value| {
+        let (stack, _) = run(&json!({"renamed": service}), &swarm, false);
+        orphan_conflicts(&stack, &swarm, &obsolete_services(&stack, &swarm, &[])).concat()
+    };
+    let error = conflicts(with_volume("data", false));
+    assert!(
+        error.contains("volume shop_data of service shop_web") && error.contains("--prune"),
+        "{error}"
+    );
+    assert_eq!(conflicts(with_volume("data", true)), "");
+    assert_eq!(conflicts(with_volume("nfs", false)), "");
+}
+
+#[test]
+fn the_plan_names_a_replaced_volume() {
+    let [old, new] = ["data", "disk"].map(|name| spec(with_volume(name, false)));
+    let replaced = "/data: shop_data -> disk. The data in shop_data is not copied";
+    assert_eq!(diff::describe(&old, &new), ["Mounts", replaced]);
 }

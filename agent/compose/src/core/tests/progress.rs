@@ -148,3 +148,20 @@ fn an_unhealthy_version_may_keep_a_service_down_for_a_minute() {
         None
     );
 }
+
+#[test]
+fn a_job_that_loses_its_node_ends_the_deployment_unless_it_restarts() {
+    let lost = Task {
+        desired_state: TaskState::Shutdown,
+        ..task(1, TaskState::Running)
+    };
+    for (restart, fails) in [("no", true), ("on-failure", false)] {
+        let job = service(json!({"restart": restart, "deploy": {"mode": "replicated-job"}}));
+        let mut progress = Progress::new(None, &[], true, TIMEOUT);
+        assert_eq!(
+            observe(&mut progress, &job, &lost, 0).is_err(),
+            fails,
+            "{restart}"
+        );
+    }
+}

@@ -6,7 +6,7 @@
 use skep_model::*;
 
 use super::context::{Context, FileInfo};
-use super::remote_files;
+use super::{remote_files, volumes};
 use crate::core::{kept_volumes, project};
 
 pub fn attach(cx: &mut Context, spec: &mut ServiceSpec) {
@@ -56,6 +56,9 @@ fn translate(cx: &mut Context, mount: &project::Mount, is_relative: bool) -> Mou
             translated.volume.subpath.clone_from(&mount.volume.subpath);
             let volume = cx.project.volumes.get(&mount.source);
             translated.source = volume.map_or(&mount.source, |volume| &volume.name).clone();
+            if volume.is_some_and(|volume| volume.external) {
+                volumes::check_external(cx, &translated.source);
+            }
             if let Some(volume) = volume.filter(|volume| !volume.external) {
                 translated.volume.labels = cx.with_namespace(&volume.labels);
                 translated.volume.driver = Driver {

@@ -92,7 +92,12 @@ fn require(cx: &mut Context, network: &project::Network) -> Result<(), String> {
                 "{name} exists, and its {option} cannot change. Rename the network. \
                 Removing the stack also works, but its anonymous volumes then start empty"
             )),
-            None => check_isolation(found, &network.labels),
+            None => {
+                if network.attachable && !found.attachable {
+                    cx.stack.attachable_networks.insert(name.clone());
+                }
+                check_isolation(found, &network.labels)
+            }
         },
         (None, true) => Err(format!(
             "run 'docker network create --driver overlay {name}' first"
@@ -153,7 +158,6 @@ fn changed_option(found: &docker_api::Network, request: &NetworkRequest) -> Opti
     };
     let checks = [
         ("internal", found.internal == request.internal),
-        ("attachable", found.attachable || !request.attachable),
         ("enable_ipv6", found.ipv6 || !request.ipv6),
         ("driver_opts", request.options.iter().all(has_option)),
         (

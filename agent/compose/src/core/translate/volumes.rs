@@ -30,6 +30,20 @@ pub fn find_unrecorded(cx: &mut Context, spec: &ServiceSpec) -> Vec<VolumeLocati
     found
 }
 
+/// Refuses an external volume that is not known to exist, as Compose does. Docker would create an empty one.
+pub fn check_external(cx: &mut Context, name: &str) {
+    if cx.swarm.knows_volume(name) || name.contains("{{") {
+        return;
+    }
+    let unchecked = match cx.swarm.volumes.unreachable.join(", ") {
+        nodes if nodes.is_empty() => nodes,
+        nodes => format!(" ({nodes} did not respond)"),
+    };
+    cx.report.error(format!(
+        "external volume {name} was not found on any node{unchecked}. To start without data, run 'docker volume create {name}'"
+    ));
+}
+
 /// Reports a volume that may be on a node that did not respond.
 fn check_lookup(cx: &mut Context, name: &str, is_constrained: bool) {
     let swarm = cx.swarm;
