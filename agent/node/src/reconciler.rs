@@ -221,9 +221,9 @@ impl Reconciler {
             .extend(exited.map(|row| row.task_id.clone()));
         self.handle_list(rows);
         // Inspect all running containers again. A container may have restarted while no events were received,
-        // and the list does not show its new process id.
+        // and the list does not show its new process id. Those without a process id are being inspected already.
         for container in self.observed.containers.values() {
-            if matches!(container.phase, Phase::Running { .. }) {
+            if matches!(container.phase, Phase::Running { pid: 1.. }) {
                 self.inspections
                     .inspect_changed(container.id.clone(), container.task_id.clone());
             }

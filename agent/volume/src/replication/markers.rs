@@ -85,7 +85,7 @@ mod tests {
             name: name.to_string(),
             generation: 7,
             version,
-            is_restored: false,
+            ..VolumeMarker::default()
         };
         let mut assignments = Assignments::default();
         assignments.put(ReplicationAssignment {

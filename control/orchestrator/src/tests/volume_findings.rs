@@ -118,6 +118,7 @@ fn start_first_on_a_pinned_volume_gets_a_warning() {
         warnings(&world.state, &spec, world.now).concat()
     };
     assert!(warned(("env", "A=1")).contains("two tasks of service db write to volume data at once"));
+    assert_eq!(warned(("replicas", "0")), "");
     assert_eq!(warned(("label", "skep.volume.shared=true")), "");
     assert_eq!(warned(("label", "skep.volume.affinity=false")), "");
 }

@@ -111,7 +111,7 @@ fn overlaps(state: &ClusterState, spec: &ServiceSpec, task: &Task) -> Option<Str
     let is_start_first = spec
         .update
         .is_some_and(|update| update.order() == UpdateOrder::StartFirst);
-    if !is_start_first || is_job(spec) || duplicates::is_shared(spec) {
+    if !is_start_first || is_job(spec) || replicas_of(spec) == 0 || duplicates::is_shared(spec) {
         return None;
     }
     let mut mounts = lookup::mounts(state, task).into_iter();

@@ -199,7 +199,7 @@ fn a_new_service_must_not_write_to_the_volume_of_an_orphan() {
 
 #[test]
 fn the_plan_names_a_replaced_volume() {
-    let [old, new] = ["data", "disk"].map(|name| spec(with_volume(name, false)));
-    let replaced = "/data: shop_data -> disk. The data in shop_data is not copied";
+    let [old, new] = ["data", "nfs"].map(|name| spec(with_volume(name, false)));
+    let replaced = "/data: shop_data -> nfs. The data in shop_data is not copied";
     assert_eq!(diff::describe(&old, &new), ["Mounts", replaced]);
 }
