@@ -32,6 +32,18 @@
 //! | `reconciler` | runs the features as steps, when their inputs change |
 //!
 //! `reconciler/core/order.rs` lists the steps, and states the order that safety needs.
+//!
+//! # Invariants
+//!
+//! - Packets of an encrypted network never leave a node unencrypted, whatever fails.
+//! - A container starts only when its rules are in force. A failed step of the network leaves no unrelated
+//!   step out of date.
+//! - A node serves a floating IP only while it holds the lease. A lease needs a majority of the observers,
+//!   unless there are only two, or the address has `--allow-minority`. Without a majority under that option,
+//!   and after a recovery of the swarm, a node yields to any host that answers for the address.
+//! - Every dropped packet is counted with a reason.
+//! - Handlers of the network driver never call Docker and never wait for a manager, because Docker waits for
+//!   them.
 
 pub mod access;
 mod bridges;

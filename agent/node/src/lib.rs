@@ -15,6 +15,19 @@
 //!
 //! A task that finds a problem calls [`state::SelfReporter::set_problem`], and the session reports the
 //! problem to the leader.
+//!
+//! # Invariants
+//!
+//! - A node removes nothing before it has its complete assignments, and touches only objects that are marked
+//!   as the swarm's.
+//! - Without a manager, a node keeps running its cached assignments.
+//! - Secrets, configs and backup keys go only to nodes that need them, and are never written to disk there.
+//! - A container that hangs in the Engine never counts as gone. It delays only its own task, and successors
+//!   that write to its volumes.
+//! - A node that cannot work gets no new tasks. It keeps its tasks, unless its Engine is gone for a minute. A
+//!   task that may be writing to a mount is then replaced only after its process has ended.
+//! - No container starts on a volume while its predecessor still writes to it. The node enforces this
+//!   (`control/orchestrator/src/volume_data/predecessors.rs`).
 
 pub mod agent;
 mod core;

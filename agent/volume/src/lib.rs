@@ -11,6 +11,17 @@
 //!
 //! They share [`local`] (a volume's files on this node), `transport` (connections to other nodes) and
 //! [`freezer`]. [`api`] handles the `skep volume` commands on a manager.
+//!
+//! # Invariants
+//!
+//! - Only one side of a move can get tasks: the source until one Raft entry decides the move, and the target
+//!   from then on. A move deletes no data that was ever in use.
+//! - A backup is consistent at one point in time, or does not exist. A restore retains the data that it
+//!   replaces.
+//! - A standby is always one consistent snapshot, and is never removed while its source is down.
+//! - A standby takes over automatically only after the source's lease has expired. The source's tasks are
+//!   frozen by then, even if its agent is down.
+//! - No container stays frozen for a backup or a snapshot, whichever process dies.
 
 pub mod api;
 pub mod backups;

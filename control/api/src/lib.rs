@@ -7,6 +7,11 @@
 //! [`NodeDaemon`] for init, join and leave.
 //!
 //! This file accepts connections and sets their timeouts.
+//!
+//! # Invariants
+//!
+//! - An image without a registry reaches a second node and the service's nodes before the service changes.
+//!   Nodes verify it by digest (`control/api/src/local_images.rs`).
 
 mod containers;
 mod context;

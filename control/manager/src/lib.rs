@@ -12,6 +12,21 @@
 //! | `server` | the managers' port: authorizes each call, and passes it to `raft` or `leader` |
 //! | `manager` | the interface of a running manager, for the API and the node |
 //! | `run` | starts a manager: init, join, promote and restore |
+//!
+//! # Invariants
+//!
+//! - A command is applied once, however often it is proposed. Commands that share a log entry are accepted or
+//!   rejected one by one.
+//! - A read on any manager sees every acknowledged write. A quorum confirms the leader first; no clock is
+//!   trusted.
+//! - A decision of the leader's loops is committed only while that manager is the leader.
+//! - A manager drops log entries only when a snapshot with them is on its disk, and never drops an entry that
+//!   it has applied.
+//! - A new manager votes only after it has caught up. A manager votes only for a candidate that has every
+//!   entry known to be committed, even if its own disk was rolled back.
+//! - Each RPC method declares its callers and its size limit. The limit applies before decoding. A caller
+//!   without a certificate can only fetch the root certificate and request to join.
+//! - Only `control/manager/src/raft/` uses openraft's core.
 
 mod ca;
 mod clock;

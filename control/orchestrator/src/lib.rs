@@ -10,6 +10,16 @@
 //!
 //! The rules of individual features are in [`network`], [`gateway`], [`volume`] and [`cron`].
 //! [`conditions`] says whether each object works, and [`explain`] says why a task waits or failed.
+//!
+//! # Invariants
+//!
+//! - `apply` reads no clock and no random numbers: ids, times and seeds come with the command. All managers
+//!   have the same state at the same index. A change to its rules needs a new feature level.
+//! - Managers write the desired state, and a task's node writes the observed state, unless the node is lost.
+//!   A task's state only advances.
+//! - A service's spec names one revision of each secret and config. A revision's content never changes.
+//! - A task waits for a volume only if it is pinned to it. Pins are stored in the volume's record, so they
+//!   outlast tasks and services.
 
 pub mod abandoned_joins;
 mod address_quarantine;
