@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use std::thread::sleep;
 use std::time::Duration;
 
+use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
+use nix::unistd::Pid;
 use skep_ebpf_common::{MESH_FORWARD, MeshHeader};
 use skep_ebpf_loader::*;
 
@@ -72,6 +74,10 @@ fn kernel_clears_tunnel_gso() -> bool {
 
 #[test]
 fn large_packets_use_fast_path_only_to_a_leaf() {
+    // Each CPU learns what the kernel supports from its first packet, so all packets must use one CPU.
+    let mut cpus = CpuSet::new();
+    cpus.set(sched_getcpu().expect("this CPU")).expect("a valid CPU");
+    sched_setaffinity(Pid::from_raw(0), &cpus).expect("pin this thread");
     let mut lab = lab();
     let endpoint = lab.containers[0].endpoints[0].local.expect("local");
     let delivered = Verdict::Redirect {
