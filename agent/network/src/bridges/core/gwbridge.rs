@@ -3,7 +3,7 @@
 //!
 //! Containers have no interface on `docker_gwbridge`. Each endpoint gets an *alias* in the bridge's subnet,
 //! and the data plane translates between the two addresses (`ebpf/programs/src/bin/datapath/gwbridge.rs`).
-//! One port of Skep's on the bridge receives the packets for all aliases.
+//! Skep adds one port to the bridge, which receives the packets for all aliases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
