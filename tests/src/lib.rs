@@ -21,7 +21,8 @@
 //! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images,
 //!   metrics and alerts.
 //! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`]
-//!   chooses the nodes' dockerd, and [`systemd_resolved`] runs that server on a node.
+//!   chooses the nodes' dockerd, and [`docker_nftables`] adds the rules of its nftables backend.
+//!   [`systemd_resolved`] runs that server on a node.
 
 pub mod acme;
 pub mod arp_watcher;
@@ -30,6 +31,7 @@ pub mod cluster;
 pub mod command;
 pub mod dead_plugin;
 mod debian_testing;
+pub mod docker_nftables;
 pub mod engine;
 pub mod flows;
 pub mod health;

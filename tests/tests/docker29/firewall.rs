@@ -20,10 +20,7 @@ fn host_rules_apply_unless_docker_filters_the_bridge(cluster: &Cluster) -> Resul
     let sh = |script: &str| node.exec(&["sh", "-ec", script])?.ok();
     let set_verdict = |verdict: &str| {
         sh(&format!(
-            "nft 'flush chain ip docker-bridges filter-FORWARD
-                add chain ip docker-bridges {BRIDGE_CHAIN}
-                add rule ip docker-bridges filter-FORWARD oifname docker_gwbridge jump {BRIDGE_CHAIN}
-                flush chain ip docker-bridges {BRIDGE_CHAIN}
+            "nft 'flush chain ip docker-bridges {BRIDGE_CHAIN}
                 add rule ip docker-bridges {BRIDGE_CHAIN} counter {verdict}'"
         ))
     };
@@ -47,7 +44,7 @@ fn host_rules_apply_unless_docker_filters_the_bridge(cluster: &Cluster) -> Resul
         set_verdict("drop")?;
         expect("a response that bypasses the ban", "")?;
         let report = node.skep_output(&["doctor"])?;
-        ensure!(report.stdout.contains("firewall-bypassed"), "{report}");
+        ensure!(report.stdout.contains("gwbridge-filtered"), "{report}");
         Ok(())
     };
     sh("nft list table ip docker-bridges >/run/docker-bridges.nft")?;

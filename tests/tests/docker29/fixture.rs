@@ -2,25 +2,7 @@
 //! port 8080.
 
 use anyhow::{Result, ensure};
-use skep_tests::{Cluster, Engine, Node, http, swarm};
-
-/// Stands in for the rules that Engine 29 writes for its bridges, in a table of the same name (moby
-/// daemon/libnetwork/drivers/bridge/internal/nftabler). No other table can override its drops. It has none
-/// for `docker_gwbridge`, because of the options that `traffic.rs` checks.
-const BRIDGE_RULES: &str = r#"
-table ip docker-bridges {
-    chain filter-FORWARD {
-        type filter hook forward priority filter; policy accept;
-        oifname "docker0" ct state established,related accept
-        iifname "docker0" oifname "docker0" accept
-        oifname "docker0" drop
-    }
-    chain nat-POSTROUTING {
-        type nat hook postrouting priority srcnat; policy accept;
-        ip saddr 172.16.0.0/12 oifname != { "docker0", "docker_gwbridge" } masquerade
-    }
-}
-"#;
+use skep_tests::{Cluster, Engine, Node, docker_nftables, http, swarm};
 
 pub fn build() -> Result<Cluster> {
     let cluster = Cluster::builder("docker29")
@@ -30,7 +12,7 @@ pub fn build() -> Result<Cluster> {
     println!("{}", cluster.summary());
     for node in &cluster.nodes {
         ensure_like_docker_29(node)?;
-        node.exec(&["nft", BRIDGE_RULES])?.ok()?;
+        docker_nftables::add_rules(node)?;
     }
     swarm::form_with_managers(&cluster, 1)?;
     let create = ["network", "create", "--driver", "overlay", "--attachable", "app"];

@@ -50,7 +50,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         check_resolver(facts),
         check_docker_user(facts),
         check_iptables_variants(facts),
-        firewall_mesh::check_bypass(&facts.ruleset),
+        firewall_mesh::check_gwbridge(&facts.ruleset),
     ];
     findings.into_iter().flatten().collect()
 }

@@ -1,12 +1,12 @@
 //! Finds nftables chains that close the routing mesh, on a host whose firewall filters the mesh's clients. A
 //! client's first packet passes the hook `forward` there, and a copy of it then passes `output` on its way to
-//! the loopback. Also warns if the mesh must bypass the host's rules.
+//! the loopback. Also warns if Docker's own rules close `docker_gwbridge`.
 
 use serde_json::Value;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::api::finding::Finding;
 use skep_network::firewall::MESH_FILTER_TABLE;
-use skep_network::firewall::core::foreign_rules::{docker_closes_gwbridge, in_nftables};
+use skep_network::firewall::core::foreign_rules::{docker_filters_gwbridge, in_nftables};
 
 use super::firewall_verdict::{Packet, RuleMatch, dropped_by};
 use super::nft;
@@ -38,14 +38,18 @@ pub fn check(ruleset: &Value, uplink: &str) -> Option<Finding> {
     Some(Finding::warning("firewall-mesh", text, remedy))
 }
 
-/// Warns if the host has rules for the routing mesh, but Docker would drop the packets that they admit.
-pub fn check_bypass(ruleset: &Value) -> Option<Finding> {
-    let chain = in_nftables(ruleset).filter(|_| docker_closes_gwbridge(ruleset))?;
-    let text = format!(
-        "the routing mesh bypasses {chain}, because Docker's nftables backend filters {GATEWAY_BRIDGE}"
-    );
-    let remedy = "use the label skep.ingress.allow, and ban clients with skep ingress deny add";
-    Some(Finding::warning("firewall-bypassed", text, remedy))
+/// Warns if Docker drops new connections to `docker_gwbridge`. Host ports are behind that bridge, and the
+/// routing mesh must then bypass the host's rules.
+pub fn check_gwbridge(ruleset: &Value) -> Option<Finding> {
+    if docker_filters_gwbridge(ruleset) != Some(true) {
+        return None;
+    }
+    let mut text = format!("Docker's nftables backend filters {GATEWAY_BRIDGE}, so host ports are closed");
+    if let Some(chain) = in_nftables(ruleset) {
+        text += &format!(", and the routing mesh bypasses {chain}");
+    }
+    let remedy = format!("disconnect all containers from {GATEWAY_BRIDGE}, so that the agent can open it");
+    Some(Finding::warning("gwbridge-filtered", text, remedy))
 }
 
 fn blocking_rule(ruleset: &Value, packet: &Packet<'_>) -> Option<String> {
@@ -106,17 +110,19 @@ mod tests {
     }
 
     #[test]
-    fn bypassed_chain_is_named() {
-        let found = |other: &str, hook: &str| {
-            check_bypass(&json!({"nftables": [
-                {"chain": {"family": "ip", "table": other, "name": "any"}},
+    fn filtered_bridge_is_reported_with_the_bypassed_chain() {
+        let found = |bridge: &str, verdict: &str, hook: &str| {
+            let chain = format!("filter-forward-in__{bridge}");
+            let finding = check_gwbridge(&json!({"nftables": [
+                {"rule": {"family": "ip", "table": "docker-bridges", "chain": chain, "expr": [{verdict: null}]}},
                 {"chain": {"family": "ip", "table": "mine", "name": "c", "hook": hook, "policy": "drop"}},
-            ]}))
+            ]}));
+            finding.map(|finding| finding.text).unwrap_or_default()
         };
-        let text = found("docker-bridges", "forward").unwrap().text;
-        assert!(text.contains("chain c in nftables table ip mine"), "{text}");
-        assert!(found("docker-bridges", "input").is_none());
-        assert!(found("nat", "forward").is_none());
+        assert!(found(GATEWAY_BRIDGE, "drop", "forward").ends_with("chain c in nftables table ip mine"));
+        assert!(found(GATEWAY_BRIDGE, "drop", "input").ends_with("host ports are closed"));
+        assert_eq!(found(GATEWAY_BRIDGE, "accept", "forward"), "");
+        assert_eq!(found("docker0", "drop", "forward"), "");
     }
 
     #[test]

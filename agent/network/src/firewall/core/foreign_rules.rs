@@ -66,14 +66,11 @@ pub fn in_docker_user(saved: &str) -> impl Iterator<Item = &str> {
 
 /// Whether Docker's nftables backend drops new connections to `docker_gwbridge`. No other table can override
 /// that. The bridge's chain ends with an accept rule only in the gateway mode `nat-unprotected` (moby
-/// daemon/libnetwork/drivers/bridge/internal/nftabler/network.go).
-pub fn docker_closes_gwbridge(ruleset: &Value) -> bool {
-    let chains = parse_nftables(ruleset);
+/// daemon/libnetwork/drivers/bridge/internal/nftabler/network.go). Returns `None` if there is no such chain.
+pub fn docker_filters_gwbridge(ruleset: &Value) -> Option<bool> {
     let name = format!("filter-forward-in__{GATEWAY_BRIDGE}");
-    let last = chains
-        .get(&(DOCKER_TABLE.to_string(), name))
-        .and_then(|chain| chain.rules.last());
-    chains.keys().any(|(table, _)| table == DOCKER_TABLE) && last.is_none_or(|rule| rule != "-j ACCEPT")
+    let chain = parse_nftables(ruleset).remove(&(DOCKER_TABLE.to_string(), name))?;
+    Some(chain.rules.last().is_none_or(|rule| rule != "-j ACCEPT"))
 }
 
 fn find(chains: Chains) -> Option<(String, String)> {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use skep_host::io::firewall::run;
 
 use crate::firewall::core::detour::Search;
-use crate::firewall::core::foreign_rules::{docker_closes_gwbridge, in_legacy_tables, in_nftables};
+use crate::firewall::core::foreign_rules::{docker_filters_gwbridge, in_legacy_tables, in_nftables};
 
 /// Searches the host's firewall. Rules that cannot be listed count as foreign.
 pub async fn search() -> Search {
@@ -19,7 +19,7 @@ async fn try_search() -> anyhow::Result<Search> {
     let listed = run("nft", &["--json", "--terse", "list", "ruleset"]).await?;
     let ruleset: Value = serde_json::from_str(&listed.context("nft is not installed")?)?;
     ensure!(ruleset["nftables"].is_array(), "nft prints an unknown format");
-    if docker_closes_gwbridge(&ruleset) {
+    if docker_filters_gwbridge(&ruleset) == Some(true) {
         return Ok(Search::ClosedByDocker);
     }
     let chain = match in_nftables(&ruleset) {
