@@ -6,7 +6,7 @@
 //! Skep adds one port to the bridge, which receives the packets for all aliases.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,17 @@ impl Bridges {
             .filter(|uplink| !uplink.is_secondary)
             .map(|uplink| uplink.ifindex);
         foreign.map(|link| link.index).chain(uplinks).collect()
+    }
+
+    /// The indexes of the foreign bridges that only switch the LAN's frames: the host has no address on them,
+    /// or has one on a macvlan above them. The host's routes say nothing about who may send there.
+    pub fn switching(&self, snapshot: &Snapshot) -> BTreeSet<u32> {
+        let is_switching = |bridge: &&Link| {
+            let has_macvlan = |link: &Link| link.macvlan_parent == Some(bridge.index);
+            !bridge.addresses.iter().any(IpAddr::is_ipv4) || snapshot.links.iter().any(has_macvlan)
+        };
+        let foreign = self.foreign.iter().filter_map(|name| snapshot.by_name(name));
+        foreign.filter(is_switching).map(|link| link.index).collect()
     }
 
     /// The interface of `docker_gwbridge` and the host's address there, if the bridge can have aliases.
@@ -125,6 +136,32 @@ pub fn missing_aliases(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_foreign_bridges_without_routes_of_their_own_are_switching() {
+        let link = |index, name: &str, has_address: bool, macvlan_parent| Link {
+            index,
+            name: name.into(),
+            addresses: Vec::from_iter(has_address.then_some(IpAddr::from([192, 0, 2, 1]))),
+            macvlan_parent,
+            ..Link::default()
+        };
+        let snapshot = Snapshot {
+            links: vec![
+                link(2, "vmbr0", false, None),
+                link(3, "vmbr1", true, None),
+                link(4, "shim1", true, Some(3)),
+                link(5, "virbr0", true, None),
+                link(6, "br-isolated", false, None),
+            ],
+            ..Snapshot::default()
+        };
+        let bridges = Bridges {
+            gwbridge: None,
+            foreign: ["vmbr0", "vmbr1", "virbr0"].map(String::from).into(),
+        };
+        assert_eq!(bridges.switching(&snapshot), [2, 3].into());
+    }
 
     #[test]
     fn aliases_are_unique_and_routed() {

@@ -40,6 +40,8 @@ pub struct FirewallInputs<'a> {
     pub gwbridge: Option<&'a GwbridgeEntry>,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
     pub open_bridges: BTreeSet<u32>,
+    /// The indexes of the bridges that only switch the LAN's frames. br_netfilter shows those to the rules.
+    pub switching_bridges: BTreeSet<u32>,
     /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
     pub node_index: u32,
@@ -118,6 +120,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
     // nft has no empty sets, and no interface has the index 0.
     let open = nft_set([0].iter().chain(&inputs.open_bridges));
+    let switching = nft_set([0].iter().chain(&inputs.switching_bridges));
     let gwbridge = inputs.gwbridge.map_or_else(String::new, |bridge| {
         let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
         alias_chains::chains(bridge, inputs.node_address, &ports)
@@ -156,7 +159,7 @@ delete table inet {TABLE}
 table inet {TABLE} {{
 \tchain skep_raw_prerouting {{
 \t\t{PREROUTING_RAW}
-\t\tudp dport {data_path_port} meta iifkind \"bridge\" fib saddr . iif oif missing counter drop
+\t\tudp dport {data_path_port} meta iifkind \"bridge\" iif != {switching} fib saddr . iif oif missing counter drop
 \t\tip daddr {node} udp dport {data_path_port} notrack accept
 \t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
 \t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
@@ -394,6 +397,7 @@ impl<'a> FirewallInputs<'a> {
             locals: Vec::new(),
             gwbridge: None,
             open_bridges: BTreeSet::new(),
+            switching_bridges: BTreeSet::new(),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             node_index: 1,
             data_path_port: 4789,

@@ -136,6 +136,7 @@ fn host_script() -> String {
         locals: vec![&container],
         gwbridge: Some(&gwbridge),
         open_bridges: BTreeSet::from([LOOPBACK_INDEX]),
+        switching_bridges: BTreeSet::from([LOOPBACK_INDEX]),
         node_address: NODE,
         node_index: 1,
         data_path_port: 4789,

@@ -73,6 +73,8 @@ pub enum Input {
     Gwbridge,
     /// The bridges that containers may reach.
     OpenBridges,
+    /// The bridges that only switch the LAN's frames.
+    SwitchingBridges,
     /// The ports on bridges that belong to containers on overlay networks.
     BridgePorts,
     /// The ports that are forwarded during a migration from Docker Swarm.
@@ -165,7 +167,7 @@ pub const STEPS: &[StepSpec] = &[
         .needs(&[Step::Interfaces]),
     step(Step::Bridges, "the containers' addresses on docker_gwbridge")
         .reads(&[Snapshot, BridgeOwners, DriverEndpoints, Uplinks, Mtu])
-        .writes(&[Gwbridge, OpenBridges, BridgePorts]),
+        .writes(&[Gwbridge, OpenBridges, SwitchingBridges, BridgePorts]),
     // After the steps that add routes, so that a container's routes are copied before it starts.
     step(Step::PolicyRouting, "the routing rules for containers")
         .reads(&[Snapshot])
@@ -213,7 +215,7 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Firewall, "the firewall")
         .reads(&[
             Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, OpenBridges,
-            BridgePorts, NodeLinks, DockerUser, FirewallLoss, NftEvent, Timer,
+            SwitchingBridges, BridgePorts, NodeLinks, DockerUser, FirewallLoss, NftEvent, Timer,
         ]),
 ];
 

@@ -18,6 +18,7 @@ impl NetworkReconciler {
         let mtu = *self.values.mtu.read(run);
         let open = bridges.reachable(snapshot, &self.values.uplinks.read(run).entries);
         run.write(&mut self.values.open_bridges, open);
+        run.write(&mut self.values.switching_bridges, bridges.switching(snapshot));
         let ports = confined_bridges::find_ports(snapshot, locals);
         run.write(&mut self.values.bridge_ports, ports);
 

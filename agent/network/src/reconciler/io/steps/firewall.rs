@@ -35,6 +35,7 @@ impl NetworkReconciler {
             locals: locals.values().collect(),
             gwbridge: tables.gwbridge.as_ref(),
             open_bridges: values.open_bridges.read(run).clone(),
+            switching_bridges: values.switching_bridges.read(run).clone(),
             node_address: values.uplinks.read(run).source.unwrap_or(Ipv4Addr::LOCALHOST),
             node_index: self.config.self_index,
             data_path_port: self.config.data_path_port,
