@@ -4,17 +4,21 @@
 //!
 //! Each side has two nodes with one task each. The client plays the LAN, the internet, the cloud's metadata
 //! service and the far end of a VPN.
+//!
+//! Skep also runs the rows with Docker's nftables backend. Docker refuses Swarm mode there, so Swarm on
+//! iptables is the reference for both.
 
 mod direct_paths;
 mod table;
 
+use std::panic::resume_unwind;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::client::replies;
-use skep_tests::suite::{Test, slow};
-use skep_tests::{Cluster, Engine, Node, swarm, systemd_resolved, until};
+use skep_tests::suite::{self, Test, slow};
+use skep_tests::{Cluster, Engine, Node, docker_nftables, swarm, systemd_resolved, until};
 
 use self::table::{Outcome, Probe, ROWS, Row};
 use super::{build_images, concurrently};
@@ -48,6 +52,9 @@ const NODE_SETUP: &str = "ip address add 192.168.50.101/24 dev eth0
     ip route add throw 192.168.50.0/24 table 52
     ip -6 route add default via 2001:db8:64::250 table 52";
 
+/// What a host keeps when Docker changes to its nftables backend. The rows' rules in `DOCKER-USER` need it.
+const LEFT_BY_IPTABLES: &str = "iptables -N DOCKER-USER; iptables -I FORWARD -j DOCKER-USER";
+
 /// Prints what Skep may add for a row, and must remove afterwards.
 const ROUTING: &str = "ip rule; ip -6 rule; ip route show table all | grep 'table 29547' || true";
 
@@ -64,24 +71,51 @@ struct Side<'a> {
 
 fn compare(_: &()) -> Result<()> {
     build_images()?;
-    let (swarm, skep) = concurrently(|| run_rows("hostsa", false), || run_rows("hostsb", true))?;
+    let run_skep = || {
+        std::thread::scope(|scope| {
+            let nftables = scope.spawn(run_rows_with_nftables);
+            let iptables = run_rows("hostsb", Engine::System, true);
+            let nftables = nftables.join().unwrap_or_else(|panic| resume_unwind(panic));
+            Ok([iptables?, nftables?].concat())
+        })
+    };
+    let (swarm, skep) = concurrently(|| run_rows("hostsa", Engine::System, false), run_skep)?;
     let failures = [swarm, skep].concat();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
+fn run_rows_with_nftables() -> Result<Vec<String>> {
+    if !Engine::Docker29.cli().exists() {
+        suite::skip(
+            "host_configurations with nftables",
+            "the docker CLI 29 is missing",
+        )?;
+        return Ok(Vec::new());
+    }
+    run_rows("hostsc", Engine::Docker29, true).context("with nftables")
+}
+
 /// Returns a message for each row that fails. If a row fails in Swarm, the table is wrong.
-fn run_rows(label: &str, is_skep: bool) -> Result<Vec<String>> {
-    let builder = Cluster::builder(label).nodes(2).engine(Engine::System);
+fn run_rows(label: &str, engine: Engine, is_skep: bool) -> Result<Vec<String>> {
+    let builder = Cluster::builder(label).nodes(2).engine(engine);
     let builder = if is_skep { builder } else { builder.without_agent() };
     let cluster = builder.build()?;
     println!("{}", cluster.summary());
+    if engine == Engine::Docker29 {
+        cluster.nodes.iter().try_for_each(docker_nftables::add_rules)?;
+        cluster.node(1).exec(&["sh", "-ec", LEFT_BY_IPTABLES])?.ok()?;
+    }
     cluster.client.exec(&["sh", "-ec", CLIENT_SETUP])?.ok()?;
     let _server = cluster.client.start(&["serve", "--address", "::"])?;
     let side = Side::deploy(&cluster, is_skep)?;
     let _resolved = systemd_resolved::start(side.node(), "DNSStubListenerExtra=172.17.0.1", HOSTS)?;
     let _node_server = side.node().start_testbox(&["serve", "--port", "8078"])?;
-    let name = if is_skep { "Skep" } else { "Swarm" };
+    let name = match (is_skep, engine) {
+        (false, _) => "Swarm",
+        (true, Engine::Docker29) => "Skep with nftables",
+        (true, _) => "Skep",
+    };
     let mut failures = Vec::new();
     for row in ROWS {
         let failure = side.run(row).with_context(|| row.name)?;
@@ -92,7 +126,7 @@ fn run_rows(label: &str, is_skep: bool) -> Result<Vec<String>> {
         );
         failures.extend(failure.map(|failure| format!("{name}, {}: {failure}", row.name)));
     }
-    if is_skep {
+    if is_skep && engine == Engine::System {
         failures.extend(direct_paths::run(&side).context("with direct paths")?);
     }
     Ok(failures)
