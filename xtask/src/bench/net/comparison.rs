@@ -243,6 +243,18 @@ pub const ALL: &[Comparison] = &[
         nic: Some(Nic::WithoutTunnelTso),
     },
     Comparison {
+        name: "CPU time, host firewall",
+        workloads: OVERLAY_CPU_WORKLOADS,
+        candidates: &[
+            candidate("no rules", |testbed| testbed.skep.published_remote()),
+            candidate("with a rule", Testbed::mesh_with_rule),
+        ],
+        subject: "with a rule",
+        reference: "no rules",
+        goals: &[],
+        nic: None,
+    },
+    Comparison {
         name: "across nodes",
         workloads: ALL_WORKLOADS,
         candidates: CROSS_NODE_CANDIDATES,

@@ -87,6 +87,20 @@ impl Overlay {
         Ok(overlay)
     }
 
+    /// Starts Skep with a rule in the entry node's `DOCKER-USER`, so that new connections pass its firewall.
+    pub fn skep_with_rule(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
+        let overlay = Self::form(Cluster::builder("rule").nodes(2).agent(binary).build()?, testbox)?;
+        let publish = publish_options(FORWARDED_PORT);
+        overlay.create_service("elsewhere", 2, &publish.each_ref().map(String::as_str))?;
+        let first = overlay.cluster.node(1);
+        let rule = "iptables -I DOCKER-USER -s 203.0.113.1 -j DROP";
+        first.exec(&["sh", "-c", rule])?.ok()?;
+        until("the routing mesh passes the firewall", TIMEOUT, || {
+            first.exec(&["nft", "list table ip skep_user"])?.ok().map(Some)
+        })?;
+        Ok(overlay)
+    }
+
     /// Starts Skep with direct paths. An idle path closes, so a little traffic runs in the background, until
     /// the second result is dropped.
     pub fn skep_direct(binary: PathBuf, testbox: &Testbox) -> Result<(Self, Background)> {
@@ -387,15 +401,16 @@ impl Overlay {
     }
 }
 
-/// The options that publish the server's port as `port`, and the port of one-thread workloads.
-fn publish_options(port: u16) -> [String; 2] {
-    [0, ONE_THREAD_OFFSET].map(|offset| format!("--publish={}:{}", port + offset, PORT + offset))
+/// The options that publish the server's port as `port`, and the ports of one-thread workloads.
+fn publish_options(port: u16) -> [String; 3] {
+    [(0, "tcp"), (ONE_THREAD_OFFSET, "tcp"), (ONE_THREAD_OFFSET, "udp")]
+        .map(|(offset, protocol)| format!("--publish={}:{}/{protocol}", port + offset, PORT + offset))
 }
 
 /// Starts a plain container with a published port, and returns its id.
 fn run_published(node: &Node, port: u16, options: &[&str]) -> Result<String> {
-    let [first, second] = publish_options(port);
-    let run = ["run", "--detach", &first, &second];
+    let [first, second, third] = publish_options(port);
+    let run = ["run", "--detach", &first, &second, &third];
     node.engine(&[&run[..], options, &["skep-test"]].concat())?.ok()
 }
 

@@ -22,6 +22,7 @@ pub struct Testbed {
     swarm: OnceCell<Overlay>,
     swarm_mesh: OnceCell<NetworkPath>,
     skep_direct: OnceCell<(Overlay, Background)>,
+    skep_with_rule: OnceCell<Overlay>,
     pub skep: Overlay,
 }
 
@@ -35,6 +36,7 @@ impl Testbed {
             swarm: OnceCell::new(),
             swarm_mesh: OnceCell::new(),
             skep_direct: OnceCell::new(),
+            skep_with_rule: OnceCell::new(),
             skep: step::timed("start two nodes of Skep", || Overlay::skep(binary, testbox))?,
         })
     }
@@ -63,6 +65,16 @@ impl Testbed {
             direct.wait_until_direct("routing mesh")?;
         }
         direct.published_remote()
+    }
+
+    /// The path through the mesh of [`Overlay::skep_with_rule`]. A smoke run starts no nodes for it.
+    pub fn mesh_with_rule(&self) -> Result<NetworkPath> {
+        if self.is_smoke {
+            return self.skep.published_remote();
+        }
+        let what = "start two nodes of Skep with a firewall rule";
+        let start = || Overlay::skep_with_rule(self.binary.clone(), &self.testbox);
+        get_or_try_init(&self.skep_with_rule, what, start)?.published_remote()
     }
 
     /// See [`Overlay::start_mesh`].
