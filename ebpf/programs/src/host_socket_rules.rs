@@ -28,6 +28,9 @@ pub trait Node {
 /// Returns the translated destination if the socket dials a published port.
 #[inline(always)]
 pub fn destination<N: Node>(node: &mut N, protocol: u16, address: &Address, port_be: u16) -> Option<u32> {
+    if port_be == DNS_PORT_BE && is_resolved_stub(address) {
+        return None;
+    }
     let placeholder = placeholder_for(node, address)?;
     if !node.is_published(protocol, placeholder, port_be) {
         return None;
@@ -38,6 +41,13 @@ pub fn destination<N: Node>(node: &mut N, protocol: u16, address: &Address, port
         return None;
     }
     Some(placeholder)
+}
+
+/// Whether systemd-resolved listens at this address. It binds its sockets to an interface, so
+/// [`Node::has_listener`] does not find them.
+#[inline(always)]
+fn is_resolved_stub(address: &Address) -> bool {
+    matches!(address.to_v4().map(u32::to_ne_bytes), Some([127, 0, 0, 53 | 54]))
 }
 
 #[inline(always)]

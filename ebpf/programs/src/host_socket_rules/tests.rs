@@ -12,7 +12,7 @@ const BRIDGE: [u8; 4] = [172, 17, 0, 1];
 const FLOATING: [u8; 4] = [192, 0, 2, 50];
 
 /// Ports 80 and 53 are published on all addresses, and port 81 only on the floating IP. A local resolver
-/// listens on 127.0.0.53.
+/// listens on 127.0.1.1.
 struct Fake;
 
 impl Node for Fake {
@@ -43,7 +43,7 @@ impl Node for Fake {
     }
 
     fn has_listener(&mut self, _protocol: u16, address: &Address, port_be: u16) -> bool {
-        *address == v4([127, 0, 0, 53]) && port_be == DNS_PORT_BE
+        *address == v4([127, 0, 1, 1]) && port_be == DNS_PORT_BE
     }
 }
 
@@ -74,7 +74,9 @@ fn loopback_and_own_addresses_map_to_mesh() {
     assert_eq!(dial(&v4(FLOATING), 81), Some(DEDICATED));
     assert_eq!(dial(&v4(OWN), 81), None);
     // A server that was listening before the port was published stays reachable.
-    assert_eq!(dial(&v4([127, 0, 0, 53]), 53), None);
+    for resolver in [[127, 0, 1, 1], [127, 0, 0, 53], [127, 0, 0, 54]] {
+        assert_eq!(dial(&v4(resolver), 53), None);
+    }
     assert_eq!(dial(&v4([127, 0, 0, 1]), 53), Some(MESH));
 }
 
