@@ -110,6 +110,7 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 /// - A packet that must pass `DOCKER-USER` is dropped while the table of `docker_user.rs` is missing.
 /// - VXLAN packets between nodes bypass conntrack, which would take more time than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
+///   Nor can it make a server of this host, such as docker-proxy, reply to another node's VXLAN port.
 /// - No container reaches another node's VXLAN device. The container's packets would have this node's address
 ///   as their source, and nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
@@ -121,6 +122,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     // nft has no empty sets, and no interface has the index 0.
     let open = nft_set([0].iter().chain(&inputs.open_bridges));
     let switching = nft_set([0].iter().chain(&inputs.switching_bridges));
+    let is_forged = format!("meta iifkind \"bridge\" iif != {switching} fib saddr . iif oif missing");
     let gwbridge = inputs.gwbridge.map_or_else(String::new, |bridge| {
         let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
         alias_chains::chains(bridge, inputs.node_address, &ports)
@@ -159,7 +161,8 @@ delete table inet {TABLE}
 table inet {TABLE} {{
 \tchain skep_raw_prerouting {{
 \t\t{PREROUTING_RAW}
-\t\tudp dport {data_path_port} meta iifkind \"bridge\" iif != {switching} fib saddr . iif oif missing counter drop
+\t\tudp dport {data_path_port} {is_forged} counter drop
+\t\tudp sport {data_path_port} {is_forged} counter drop
 \t\tip daddr {node} udp dport {data_path_port} notrack accept
 \t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
 \t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
