@@ -132,6 +132,7 @@ fn run(_: &()) -> Result<()> {
     ensure!(wait_for_copy(node)? == copy);
     expect_alive(outgoing)?;
     expect_alive(incoming)?;
+    forged_vxlan_source_is_dropped(node)?;
     without_the_agent(&cluster)?;
 
     engine(node, "rm -f web other")?;
@@ -154,12 +155,37 @@ fn run(_: &()) -> Result<()> {
     Ok(())
 }
 
+/// A container on a bridge must not make a server of the host, such as docker-proxy, reply to the VXLAN port
+/// of another node.
+fn forged_vxlan_source_is_dropped(node: &Node) -> Result<()> {
+    const FIRST_SOURCE_PORT: &str = r#"
+import socket, subprocess, sys
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("172.17.0.1", 8077))
+server.settimeout(30)
+subprocess.run(["nsenter", "--net", "--target", sys.argv[1], "python3", "-c", """
+import socket
+for port in 4789, 4790:
+    client = socket.socket(type=socket.SOCK_DGRAM)
+    client.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+    client.bind(("192.168.50.2", port))
+    client.sendto(b"", ("172.17.0.1", 8077))
+"""], check=True)
+print(server.recvfrom(1)[1][1])
+"#;
+    sh(node, "echo 2 >/proc/sys/net/ipv4/conf/docker0/rp_filter")?;
+    let pid = engine(node, "inspect --format {{.State.Pid}} bridged")?;
+    let port = node.exec(&["python3", "-c", FIRST_SOURCE_PORT, &pid])?.ok()?;
+    ensure!(port == "4790", "a datagram from the forged port {port} arrives");
+    Ok(())
+}
+
 /// Waits until Skep's open network has replaced the original, and returns its settings.
 fn wait_for_copy(node: &Node) -> Result<String> {
     let (copy, _) = until("Skep's network", TIMEOUT, || {
         let now = settings(node)?;
         ensure!(
-            now.starts_with(SUBNET) && now.contains("nat-unprotected"),
+            now.starts_with(SUBNET) && now.contains("enable_icc:true"),
             "{now}"
         );
         Ok(Some(now))
@@ -167,7 +193,7 @@ fn wait_for_copy(node: &Node) -> Result<String> {
     Ok(copy)
 }
 
-/// A restart of Docker closes no host port. A deleted table opens no alias.
+/// A restart of Docker ends no connection, and lifts no ban. A deleted table opens no alias.
 fn without_the_agent(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let _server = node.start_testbox(&["serve", "--port", "8078"])?;
@@ -203,8 +229,22 @@ fn without_the_agent(cluster: &Cluster) -> Result<()> {
     let incoming = start_incoming(cluster)?;
     node.stop_agent(Signal::SIGTERM)?;
     node.restart_dockerd()?;
-    expect_host_port(cluster, "after a restart of Docker")?;
     expect_alive(incoming)?;
+    // A starting Engine has its rules in this order.
+    let client = cluster.client.address();
+    sh(
+        node,
+        &format!(
+            "iptables -I DOCKER-USER -s {client} -j DROP; iptables -D FORWARD -j DOCKER-FORWARD; iptables -I FORWARD -j DOCKER-FORWARD"
+        ),
+    )?;
+    let url = format!("http://{}:8081/", node.address());
+    let banned = cluster.client.testbox(&["get", &url, "--timeout-ms", "2000"])?;
+    ensure!(client_of(&banned).is_err(), "a banned client connects: {banned}");
+    sh(
+        node,
+        "iptables -F DOCKER-USER; iptables -D FORWARD -j DOCKER-USER; iptables -I FORWARD -j DOCKER-USER",
+    )?;
     sh(node, "nft delete table inet skep")?;
     expect_closed(&alias)?;
     let output = get(node, "resident", &alias)?;

@@ -34,12 +34,6 @@ pub fn check(version: &str) -> Result<(), Unsupported> {
     }
 }
 
-/// Whether a bridge network may have the gateway mode `nat-unprotected`. Releases before 27 ignore the
-/// option, and 27 refuses that value (moby daemon/libnetwork/drivers/bridge, `newGwMode`).
-pub fn accepts_unprotected_bridges(version: &str) -> bool {
-    parse(version).is_none_or(|(major, ..)| major != 27)
-}
-
 fn parse(version: &str) -> Option<Release> {
     let mut numbers = version.split(|c: char| !c.is_ascii_digit());
     let mut next = || numbers.next()?.parse().ok();

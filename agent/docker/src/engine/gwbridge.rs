@@ -2,8 +2,11 @@
 //! decides when.
 //!
 //! Docker's firewall rules drop new connections to a bridge, except to the ports that Docker has published
-//! itself. Skep's host ports are behind that bridge, so Skep creates the network *open*: without those rules.
-//! Skep's own table drops the other connections.
+//! itself. Skep's host ports are behind that bridge. With nftables, no other table can override a drop, so
+//! Skep creates the network *unprotected*: without those rules. Skep's own table drops the other connections.
+//!
+//! With iptables, the drop stays, and Skep accepts its ports after `DOCKER-USER`. A starting Engine puts its
+//! own rules first for some seconds. On an unprotected bridge, they would admit banned clients.
 
 use bollard::models::{Ipam, IpamConfig, Network, NetworkCreateRequest};
 use ipnet::Ipv4Net;
@@ -12,7 +15,6 @@ use skep_model::GWBRIDGE;
 
 use super::networks::{BRIDGE_DRIVER, BRIDGE_NAME_OPTION, bridge_interface};
 use super::{Engine, EngineError};
-use crate::core::engine_version::accepts_unprotected_bridges;
 
 /// Marks a `docker_gwbridge` that Skep created.
 const OWN_LABEL: &str = "com.docker.skep.gwbridge";
@@ -103,16 +105,16 @@ impl GwbridgeSpec {
         self.is_own() && self.option(GATEWAY_MODE_OPTION) == Some(UNPROTECTED)
     }
 
-    /// Returns the settings of Skep's open copy, for an Engine with this version.
+    /// Returns the settings of Skep's open copy, for an Engine with this firewall backend.
     #[must_use]
-    pub fn opened(&self, engine_version: &str) -> Self {
+    pub fn opened(&self, uses_nftables: bool) -> Self {
         let mut request = self.0.clone();
         let labels = request.labels.get_or_insert_default();
         labels.insert(OWN_LABEL.to_string(), String::new());
         let options = request.options.get_or_insert_default();
         // A task's connection to a host port of its node enters and leaves through the bridge.
         options.insert(ICC_OPTION.to_string(), "true".to_string());
-        if accepts_unprotected_bridges(engine_version) {
+        if uses_nftables {
             options.insert(GATEWAY_MODE_OPTION.to_string(), UNPROTECTED.to_string());
         }
         Self(request)
@@ -165,7 +167,7 @@ mod tests {
     #[test]
     fn open_copy_keeps_the_administrators_settings() {
         let original = GwbridgeSpec::of(listed(false)).unwrap();
-        let copy = original.opened("28.5.2");
+        let copy = original.opened(true);
         assert!(copy.is_open() && !original.is_own());
         assert_eq!(copy.interface(), "br-0123456789ab");
         assert_eq!(copy.option(MASQUERADE_OPTION), Some("false"));
@@ -177,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn copy_for_engine_27_is_replaced_only_after_an_upgrade() {
-        let copy = GwbridgeSpec::new(None).opened("27.5.1");
+    fn copy_for_iptables_is_replaced_only_for_nftables() {
+        let copy = GwbridgeSpec::new(None).opened(false);
         assert_eq!(copy.option(GATEWAY_MODE_OPTION), None);
-        assert_eq!(copy.opened("27.5.1"), copy);
-        assert!(!copy.is_open() && copy.opened("28.0.0").is_open());
+        assert_eq!(copy.opened(false), copy);
+        assert!(!copy.is_open() && copy.opened(true).is_open());
     }
 }

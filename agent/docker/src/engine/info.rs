@@ -24,6 +24,8 @@ pub struct EngineInfo {
     pub data_root: PathBuf,
     /// The kernel can limit the memory of containers.
     pub limits_memory: bool,
+    /// The Engine writes its firewall rules with nftables instead of iptables.
+    pub uses_nftables: bool,
     pub description: NodeDescription,
 }
 
@@ -66,12 +68,14 @@ impl Engine {
                 .collect(),
             ..NodeDescription::default()
         };
+        let firewall = info.firewall_backend.and_then(|backend| backend.driver);
         Ok(EngineInfo {
             swarm_active: !inactive,
             live_restore: info.live_restore_enabled.unwrap_or(false),
             storage_driver: info.driver.unwrap_or_default(),
             data_root,
             limits_memory: info.memory_limit.unwrap_or(true),
+            uses_nftables: firewall.is_some_and(|driver| driver.starts_with("nftables")),
             description,
         })
     }

@@ -109,6 +109,7 @@ mod tests {
             storage_driver: "overlay2".to_string(),
             data_root: "/var/lib/docker".into(),
             limits_memory: true,
+            uses_nftables: false,
             description: NodeDescription {
                 engine_version: version.to_string(),
                 ..NodeDescription::default()

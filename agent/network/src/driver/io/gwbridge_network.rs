@@ -27,7 +27,7 @@ pub async fn ensure(engine: &Engine, driver: &Driver) -> Result<(), NetworkError
         },
         None => (None, missing_spec(driver).await?),
     };
-    let open = spec.opened(&engine.info().await?.description.engine_version);
+    let open = spec.opened(engine.info().await?.uses_nftables);
     if let Some(engine_id) = engine_id {
         if open == spec {
             return Ok(());

@@ -1,6 +1,5 @@
 //! Plans the rule in FORWARD that accepts connections to host ports before Docker's own rules see them.
-//! Docker's rules drop them if `docker_gwbridge` is not open (`agent/docker/src/engine/gwbridge.rs`). Skep
-//! cannot open a network that has containers. `DOCKER-USER` still comes first.
+//! Docker's rules would drop them (`agent/docker/src/engine/gwbridge.rs`). `DOCKER-USER` still comes first.
 
 use crate::firewall::core::iptables_rules::accept_rule;
 use crate::links::core::interfaces::HOST_NAME;
