@@ -157,6 +157,7 @@ pub async fn start(
         resolvers: Resolvers::new(dns.handle()),
         zones: ZoneServer::new(config.identity.clone(), nft_ended.clone()),
         firewall: NftTable::new("replace table skep", nft_ended),
+        table_changes: 0,
         has_bridge_table,
         conntrack: Conntrack::new(&lost_ports),
     };

@@ -17,6 +17,7 @@ const STATE: &str = r"{
     for link in eth0 skep1 skep-vx skep-vxe; do tc filter show dev $link ingress | grep -o 'name from_[a-z]*'; done
     iptables -S | grep skep
     nft list tables | grep 'skep$'
+    nft --stateless list chain inet skep skep_forward
 } | sort";
 
 /// Each script runs on the first node. 29547 is the group of the containers' interfaces.
@@ -33,6 +34,10 @@ const FAULTS: &[&str] = &[
     "for link in $(ip -brief link show group 29547 | cut -d@ -f1); do ip link set $link group default; done",
     "ip link delete skep0",
     "ip link delete skep-vx; ip link delete skep-vxe",
+    "nft flush chain inet skep skep_forward",
+    // A saved ruleset loads on a host without Skep's interfaces. Loading an old one does not undo newer rules.
+    "nft list table inet skep | unshare --net nft -f -
+    { echo delete table inet skep; nft list table inet skep | grep -v 'ct state new'; } >/run/saved.nft; nft -f /run/saved.nft",
     // These faults are combined, because the agent finds them only in its periodic checks.
     "ip neighbour flush nud permanent
     for file in /proc/sys/net/ipv4/conf/skep*/forwarding /proc/sys/net/ipv4/conf/skep0/route_localnet; do echo 0 >$file; done

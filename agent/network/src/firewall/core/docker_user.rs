@@ -159,6 +159,8 @@ pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
 /// The copy must pass the hook `output`, which Swarm's packets never do. It therefore goes to the loopback,
 /// which even strict firewalls leave open. The administrator's rules may change the copy's mark or its
 /// priority, so both identify it.
+///
+/// `numgen` always yields `host`. nft would list a plain index as a name (see `interface_names.rs`).
 fn return_path(host: u32) -> String {
     let [with_df, without_df] = [ADMITTED_MARK, ADMITTED_MARK | ADMITTED_WITHOUT_DF];
     let admitted = format!("{{ {with_df:#x}, {without_df:#x} }}");
@@ -175,7 +177,7 @@ table {RETURN_TABLE} {{
 \t\t{LOOPBACK_INGRESS}
 \t\tmeta priority {with_df:#x} meta mark set {with_df:#x}
 \t\tmeta priority {without_df:#x} meta mark set {without_df:#x}
-\t\tmeta mark {admitted} fwd to {host}
+\t\tmeta mark {admitted} fwd to numgen random mod 1 offset {host}
 \t}}
 }}
 "

@@ -1,11 +1,12 @@
-//! Parses nftables events to detect that another program removed Skep's table, or removed rules for Skep's
-//! interfaces from other tables. `nft flush ruleset` and `firewall-cmd --reload` do that.
+//! Parses nftables events to detect that another program changed Skep's table, or removed rules for Skep's
+//! interfaces from other tables. `nft flush ruleset`, `firewall-cmd --reload` and loading a saved ruleset do that.
 //! `io/watcher.rs` reacts to such a loss. A new rule in `DOCKER-USER`, or a new jump to it, counts as a loss,
 //! because Skep's own rules must then be added or moved.
 //!
 //! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a
 //! four-byte `nfgenmsg`.
 
+use crate::core::nft_syntax::delete_table;
 use crate::firewall::core::iptables_rules::Chain;
 use crate::firewall::core::ruleset::TABLE;
 use crate::links::core::interfaces::NAME_PREFIX;
@@ -15,6 +16,7 @@ const NFTABLES: u16 = 10 << 8;
 const NEW_TABLE: u16 = NFTABLES;
 const DELETED_TABLE: u16 = NFTABLES | 2;
 const NEW_CHAIN: u16 = NFTABLES | 3;
+const DELETED_CHAIN: u16 = NFTABLES | 5;
 const NEW_RULE: u16 = NFTABLES | 6;
 const DELETED_RULE: u16 = NFTABLES | 8;
 /// The message type that ends a transaction.
@@ -27,33 +29,57 @@ const NAME_OFFSET: usize = HEADER_LEN + 4 + 4;
 /// Skep's interfaces yet.
 const FIREWALLD_TABLE: &str = "firewalld";
 
-/// Records whether the current nftables transaction has removed Skep's table or rules.
+/// A table that exists only within Skep's own transactions. So no saved ruleset has it.
+const OWN_TRANSACTION_TABLE: &str = "skep_update";
+
+/// Adds the commands by which [`RuleLossDetector`] recognizes Skep's own update of its table. They stand at
+/// both ends, because the kernel drops events when a socket's buffer is full.
+pub fn mark_as_own(script: &str) -> String {
+    let mark = delete_table(&format!("inet {OWN_TRANSACTION_TABLE}"));
+    format!("{mark}{script}{mark}")
+}
+
+/// What the transactions of other programs have damaged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// Skep's table is missing or changed.
+    pub table: bool,
+    /// Skep's rules in other tables must be added or moved.
+    pub rules: bool,
+}
+
+/// Follows the current nftables transaction.
 #[derive(Debug, Default)]
 pub struct RuleLossDetector {
-    table_lost: bool,
-    rules_lost: bool,
+    loss: Loss,
+    is_own: bool,
 }
 
 impl RuleLossDetector {
-    /// Reads a datagram. Returns `true` if it ends a transaction that removed Skep's table or rules.
-    pub fn read(&mut self, mut datagram: &[u8]) -> bool {
-        let mut is_lost = false;
+    /// Reads a datagram, and returns the loss of the transactions that it ends.
+    pub fn read(&mut self, mut datagram: &[u8]) -> Loss {
+        let mut ended = Loss::default();
         while let Some((message, rest)) = split(datagram) {
             datagram = rest;
             match u16::from_ne_bytes([message[4], message[5]]) {
-                DELETED_TABLE if is_for_table(message, TABLE) => self.table_lost = true,
-                NEW_TABLE if is_for_table(message, TABLE) => self.table_lost = false,
-                NEW_TABLE if is_for_table(message, FIREWALLD_TABLE) => self.rules_lost = true,
-                DELETED_RULE if mentions_skep_interface(message) => self.rules_lost = true,
-                NEW_RULE if mentions_docker_user(message) => self.rules_lost = true,
+                NEW_TABLE if is_for_table(message, OWN_TRANSACTION_TABLE) => self.is_own = true,
+                NEW_TABLE | DELETED_TABLE | DELETED_CHAIN | NEW_RULE | DELETED_RULE
+                    if is_for_table(message, TABLE) =>
+                {
+                    self.loss.table = true;
+                }
+                NEW_TABLE if is_for_table(message, FIREWALLD_TABLE) => self.loss.rules = true,
+                DELETED_RULE if mentions_skep_interface(message) => self.loss.rules = true,
+                NEW_RULE if mentions_docker_user(message) => self.loss.rules = true,
                 NEW_GENERATION => {
-                    is_lost |= self.table_lost || self.rules_lost;
-                    *self = Self::default();
+                    let Self { loss, is_own } = std::mem::take(self);
+                    ended.table |= loss.table && !is_own;
+                    ended.rules |= loss.rules;
                 }
                 _ => {}
             }
         }
-        is_lost
+        ended
     }
 }
 
@@ -119,26 +145,32 @@ mod tests {
     }
 
     #[test]
-    fn recreated_table_is_not_a_loss() {
+    fn table_is_lost_if_another_program_changes_it() {
         let end = message(NEW_GENERATION, "");
         let gone = message(DELETED_TABLE, TABLE);
         let back = message(NEW_TABLE, TABLE);
-        let other = message(NEW_TABLE, "skeptic");
-        let mut losses = RuleLossDetector::default();
-        assert!(!losses.read(&[&gone[..], &back, &end].concat()));
-        assert!(losses.read(&[&gone[..], &other, &end].concat()));
+        let own = message(NEW_TABLE, OWN_TRANSACTION_TABLE);
+        let mut detector = RuleLossDetector::default();
+        let mut is_lost = |messages: &[&[u8]]| detector.read(&messages.concat()).table;
+        assert!(!is_lost(&[&own, &gone, &back, &end]));
+        assert!(!is_lost(&[&gone, &back, &own, &end]));
+        assert!(is_lost(&[&gone, &back, &end]));
+        assert!(is_lost(&[&message(DELETED_RULE, TABLE), &end, &own, &end]));
         // A transaction may span several datagrams, and is reported only once.
-        assert!(!losses.read(&gone));
-        assert!(losses.read(&end));
-        assert!(!losses.read(&end));
-        assert!(!losses.read(&[&message(DELETED_TABLE, "filter")[..], &end].concat()));
+        assert!(!is_lost(&[&gone]));
+        assert!(is_lost(&[&end]));
+        assert!(!is_lost(&[&end]));
+        assert!(!is_lost(&[&message(DELETED_TABLE, "skeptic"), &end]));
     }
 
     #[test]
     fn detects_deleted_skep_rule_in_foreign_table() {
         let end = message(NEW_GENERATION, "");
-        let detects =
-            |kind, text: &str| RuleLossDetector::default().read(&[&message(kind, text)[..], &end].concat());
+        let detects = |kind, text: &str| {
+            RuleLossDetector::default()
+                .read(&[&message(kind, text)[..], &end].concat())
+                .rules
+        };
         assert!(detects(DELETED_RULE, "filter\0FORWARD\0skep"));
         assert!(!detects(DELETED_RULE, "filter\0FORWARD\0docker0"));
         assert!(!detects(DELETED_RULE, "skep_dns\0first\0skep"));
@@ -161,8 +193,8 @@ mod tests {
         let complete = message(DELETED_TABLE, TABLE);
         for length in 0..complete.len() - 4 {
             let mut losses = RuleLossDetector::default();
-            assert!(!losses.read(&complete[..length]), "{length}");
-            assert!(!losses.read(&message(NEW_GENERATION, "")), "{length}");
+            assert!(!losses.read(&complete[..length]).table, "{length}");
+            assert!(!losses.read(&message(NEW_GENERATION, "")).table, "{length}");
         }
         assert!(!RuleLossDetector::default().read(&[0; 64]));
     }

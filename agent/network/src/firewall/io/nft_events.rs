@@ -21,6 +21,8 @@ const RECV_BUFFER_SIZE: usize = 64 << 10;
 
 pub struct NftEvents {
     socket: AsyncFd<OwnedFd>,
+    detector: RuleLossDetector,
+    is_table_changed: bool,
     has_new_rules: bool,
     has_events: bool,
 }
@@ -35,9 +37,16 @@ impl NftEvents {
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, GROUP))?;
         Ok(Self {
             socket: register_readable(socket)?,
+            detector: RuleLossDetector::default(),
+            is_table_changed: false,
             has_new_rules: true,
             has_events: true,
         })
+    }
+
+    /// Whether another program has changed Skep's table since the last call.
+    pub fn take_table_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_table_changed)
     }
 
     /// Whether another program may have added a rule since the last call.
@@ -56,7 +65,6 @@ impl NftEvents {
     /// # Errors
     /// When the socket fails.
     pub async fn wait_for_rule_loss(&mut self) -> io::Result<()> {
-        let mut detector = RuleLossDetector::default();
         let mut datagram = vec![0; RECV_BUFFER_SIZE];
         loop {
             let receive = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty())?);
@@ -67,9 +75,15 @@ impl NftEvents {
                 Err(_) => true,
             };
             match received {
-                Ok(length) if !detector.read(&datagram[..length]) => {}
+                Ok(length) => {
+                    let loss = self.detector.read(&datagram[..length]);
+                    self.is_table_changed |= loss.table;
+                    if loss.table || loss.rules {
+                        return Ok(());
+                    }
+                }
                 Err(error) if error.raw_os_error() != Some(Errno::ENOBUFS as i32) => return Err(error),
-                _ => return Ok(()),
+                Err(_) => return Ok(()),
             }
         }
     }

@@ -36,6 +36,8 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FirewallStatus {
     pub is_table_missing: bool,
+    /// How often another program has changed Skep's table.
+    pub table_changes: u64,
     /// `None` until a check has succeeded.
     pub docker_user: Option<DockerUser>,
     /// A message for the user about each check or repair that failed.
@@ -122,6 +124,9 @@ pub async fn run(
                     events = None;
                 }
             },
+        }
+        if events.as_mut().is_some_and(NftEvents::take_table_change) {
+            status.send_modify(|status| status.table_changes += 1);
         }
         let signs = read_signs(&status.borrow(), events.as_mut());
         if !schedule.take_due(is_requested, signs) {

@@ -215,7 +215,7 @@ pub const STEPS: &[StepSpec] = &[
     step(Step::Firewall, "the firewall")
         .reads(&[
             Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, OpenBridges,
-            SwitchingBridges, BridgePorts, NodeLinks, DockerUser, FirewallLoss, NftEvent, Timer,
+            SwitchingBridges, BridgePorts, Snapshot, NodeLinks, DockerUser, FirewallLoss, NftEvent, Timer,
         ]),
 ];
 

@@ -62,6 +62,8 @@ pub struct Features {
     pub zones: ZoneServer,
     /// The table `skep`.
     pub firewall: NftTable,
+    /// The last count of foreign changes to that table.
+    pub table_changes: u64,
     /// Whether the table of `access/core/confined_bridges.rs` may exist.
     pub has_bridge_table: bool,
     pub conntrack: Conntrack,
@@ -150,7 +152,9 @@ impl Steps for NetworkReconciler {
                 Ok(()) = sources.nft_ended.changed() => self.events.extend([Input::NftEvent]),
                 () = sources.ipsec.changed() => self.events.extend([Input::IpsecEvent]),
                 Ok(()) = sources.firewall.changed() => {
-                    let is_lost = sources.firewall.borrow_and_update().is_table_missing;
+                    let status = sources.firewall.borrow_and_update();
+                    let known = std::mem::replace(&mut self.features.table_changes, status.table_changes);
+                    let is_lost = status.is_table_missing || status.table_changes != known;
                     self.events.extend(is_lost.then_some(Input::FirewallLoss));
                 }
                 Some(query) = sources.queries.recv() => {

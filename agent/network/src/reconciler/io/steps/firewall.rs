@@ -6,7 +6,7 @@ use super::in_force;
 use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
 use crate::core::ports::published_ports;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
-use crate::firewall::core::{confined_host_ports, docker_user, stale_flows};
+use crate::firewall::core::{confined_host_ports, docker_user, interface_names, nft_events, stale_flows};
 use crate::firewall::io::nftables;
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
@@ -57,7 +57,14 @@ impl NetworkReconciler {
         if self.features.has_bridge_table {
             script += &confined_bridges::script(&senders);
         }
-        in_force(self.features.firewall.sync(script).await)?;
+        let snapshot = values.snapshot.read(run);
+        let script = interface_names::replace_indexes(&script, |index| Some(&snapshot.by_index(index)?.name));
+        in_force(
+            self.features
+                .firewall
+                .sync(nft_events::mark_as_own(&script))
+                .await,
+        )?;
         let mut translations = stale_flows::translations(&inputs);
         translations.extend(stale_flows::ipv6_host_translations(&ipv6_forwards));
         translations.extend(stale_flows::ipv6_mesh_translations(&ipv6_ports));
