@@ -25,6 +25,9 @@ const FIRST_USER_PORT: u16 = 1024;
 const QUERY_PORT: &str = "53/udp";
 /// The max number of public addresses without a name that a label lists. Beyond it, `internet` is suggested.
 const MAX_UNNAMED: usize = 32;
+/// A client that a service refuses on this many ports is a port scanner. A service that restarts refuses its
+/// clients too, but on fewer ports.
+const SCAN_PORTS: usize = 5;
 
 /// The ports of each peer. A port is `None` for a protocol without ports. A peer that was only queried has no
 /// ports.
@@ -41,6 +44,8 @@ pub struct Suggestions {
 #[derive(Default)]
 struct Observed {
     clients: Peers,
+    /// The ports on which the service has refused each client, because nothing listened.
+    refusals: BTreeMap<String, BTreeSet<u16>>,
     destinations: Peers,
     /// Descriptions of the traffic for which no entry can be suggested.
     uncovered: BTreeSet<String>,
@@ -60,7 +65,10 @@ impl Suggestions {
     }
 
     pub fn add(&mut self, flow: &Flow) {
-        if flow.refused || !is_request(flow) {
+        if flow.refused {
+            return self.add_refusal(flow);
+        }
+        if !is_request(flow) {
             return;
         }
         let mut flow = flow.clone();
@@ -77,7 +85,16 @@ impl Suggestions {
         }
     }
 
-    /// Adds a flow if it is a container's query, or leads from a container to a server that accepted it.
+    fn add_refusal(&mut self, Flow { from, to, .. }: &Flow) {
+        if let Some(client) = container_name(from)
+            && !to.service.is_empty()
+        {
+            let server = self.services.entry(to.service.clone()).or_default();
+            server.refusals.entry(client).or_default().insert(to.port);
+        }
+    }
+
+    /// Adds a flow if it is a container's query, or leads from a container to a server.
     fn add_request(&mut self, flow: &Flow) {
         let Flow { from, to, .. } = flow;
         for service in [&from.service, &to.service]
@@ -202,6 +219,15 @@ impl Observed {
     /// Keeps the entries of the `current` label whose peers were not observed. Such an entry may let its peer
     /// resolve the service's name on an isolated network, and allowed queries are not reported.
     fn ingress_value(&self, current: Option<&PolicyEntry>, comments: &mut Vec<String>) -> String {
+        let mut clients = self.clients.clone();
+        for (client, refused) in &self.refusals {
+            if refused.len() >= SCAN_PORTS && clients.remove(client).is_some() {
+                let count = refused.len();
+                comments.push(format!(
+                    "no entry is suggested for {client}, which probed {count} closed ports"
+                ));
+            }
+        }
         let mut peers = Peers::new();
         for entry in current
             .iter()
@@ -212,7 +238,7 @@ impl Observed {
                 Some((peer, port)) => (peer, Some(port.to_string())),
                 None => (entry, None),
             };
-            if peer != NONE && !self.clients.contains_key(peer) {
+            if peer != NONE && !clients.contains_key(peer) {
                 peers.entry(peer.to_string()).or_default().insert(port);
             }
         }
@@ -220,8 +246,8 @@ impl Observed {
             let kept = Vec::from_iter(peers.keys().map(String::as_str)).join(", ");
             comments.push(format!("the entries for {kept} are kept from the current label"));
         }
-        peers.extend(self.clients.clone());
-        commented_value(INGRESS_LABEL, &peers, comments)
+        peers.extend(clients);
+        commented_value(INGRESS_LABEL, peers, comments)
     }
 
     fn egress_value(&self, comments: &mut Vec<String>) -> String {
@@ -243,7 +269,7 @@ impl Observed {
                 "no name is known for {addresses}; use a name if the address can change"
             ));
         }
-        commented_value(EGRESS_LABEL, &peers, comments)
+        commented_value(EGRESS_LABEL, peers, comments)
     }
 }
 
@@ -301,14 +327,31 @@ fn is_plain_name(name: &str) -> bool {
     !is_special && matches!(&rules[..], [rule] if rule.peer == Destination::Name(name.to_string()))
 }
 
-/// Like [`label_value`], and adds a comment if the traffic exceeds a limit of labels.
-fn commented_value(label: &str, peers: &Peers, comments: &mut Vec<String>) -> String {
-    let value = label_value(peers);
-    if count_ports(peers) > MAX_PORT_RANGES {
+/// Like [`label_value`], and adds a comment if the traffic exceeds a limit of labels. While there are too many
+/// ports, the peer with the most is left out. Opening all ports instead would reward a port scan.
+fn commented_value(label: &str, mut peers: Peers, comments: &mut Vec<String>) -> String {
+    let mut by_size = Vec::from_iter(
+        peers
+            .iter()
+            .map(|(peer, ports)| (ports.iter().flatten().count(), peer.clone())),
+    );
+    by_size.sort();
+    let mut omitted = Vec::new();
+    for (count, peer) in by_size.into_iter().rev() {
+        // A pinged peer needs no port ranges, but scanners ping too.
+        let needs_ranges = peers.get(&peer).is_some_and(|ports| !ports.contains(&None));
+        if count > MAX_PORT_RANGES || (needs_ranges && count_ports(&peers) > MAX_PORT_RANGES) {
+            peers.remove(&peer);
+            omitted.push(peer);
+        }
+    }
+    if !omitted.is_empty() {
         comments.push(format!(
-            "{label} opens all ports, because over {MAX_PORT_RANGES} were used"
+            "{label} omits {}, because over {MAX_PORT_RANGES} ports were used; unless that was a port scan, add entries with a port range",
+            omitted.join(", ")
         ));
     }
+    let value = label_value(&peers);
     if count_entries(&value) > MAX_RULES_PER_LABEL {
         comments.push(format!("shorten {label} to {MAX_RULES_PER_LABEL} entries"));
     }
@@ -326,14 +369,13 @@ fn count_ports(peers: &Peers) -> usize {
 }
 
 fn label_value(peers: &Peers) -> String {
-    let has_too_many_ports = count_ports(peers) > MAX_PORT_RANGES;
     let mut peers = peers.clone();
     for ports in peers.values_mut().filter(|ports| ports.is_empty()) {
         ports.insert(Some(QUERY_PORT.to_string()));
     }
     let mut entries = Vec::new();
     for (peer, peer_ports) in &peers {
-        if peer_ports.contains(&None) || has_too_many_ports {
+        if peer_ports.contains(&None) {
             entries.push(peer.clone());
             continue;
         }

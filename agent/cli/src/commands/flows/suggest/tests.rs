@@ -234,7 +234,7 @@ fn text_for(flows: &[Flow]) -> String {
 }
 
 #[test]
-fn an_entry_that_is_wider_than_the_traffic_has_a_comment() {
+fn an_entry_that_differs_from_the_traffic_has_a_comment() {
     let to = |last: u16, port| from_web("tcp", 40_000, end("", &format!("203.0.113.{last}"), port));
     for (flows, label, comment) in [
         (
@@ -249,8 +249,8 @@ fn an_entry_that_is_wider_than_the_traffic_has_a_comment() {
         ),
         (
             Vec::from_iter((1..=17).map(|port| to(1, port))),
-            "203.0.113.1",
-            "opens all ports",
+            "none",
+            "omits 203.0.113.1, because over 16 ports",
         ),
     ] {
         let text = text_for(&flows);
@@ -334,4 +334,37 @@ fn a_repeated_suggestion_keeps_the_entry_for_a_query() {
     let flow = from_web("tcp", 40_000, end("db", "10.0.1.3", 5432));
     let text = suggest(&[flow]).format(Some("db"), &swarm(vec![rule]));
     assert!(text.contains("from: \"blog:53/udp,web:5432/tcp\""), "{text}");
+}
+
+#[test]
+fn a_port_scanner_gets_no_entry_and_widens_no_other() {
+    let to_db = |client: &str, protocol: &str, port, refused: bool| Flow {
+        from: end(client, "10.0.1.2", 40_000),
+        to: FlowEnd {
+            task: "db.1".to_string(),
+            ..end("db", "10.0.1.3", port)
+        },
+        protocol: protocol.to_string(),
+        opens: !refused,
+        refused,
+        ..Flow::default()
+    };
+    // Only TCP shows that a port is closed.
+    for (protocol, ports, pings) in [
+        ("tcp", 5, false),
+        ("tcp", 5, true),
+        ("udp", 16, false),
+        ("udp", 1000, true),
+    ] {
+        // The database has refused its real client while it restarted.
+        let mut flows = vec![to_db("web", "tcp", 5432, false), to_db("web", "tcp", 5432, true)];
+        flows.extend(pings.then(|| to_db("scanner", "icmp", 0, false)));
+        for port in 1..=ports {
+            flows.push(to_db("scanner", protocol, port, false));
+            flows.extend((protocol == "tcp").then(|| to_db("scanner", protocol, port, true)));
+        }
+        let text = suggest(&flows).format(Some("db"), &swarm(Vec::new()));
+        assert!(text.contains("skep.network.from: \"web:5432/tcp\""), "{text}");
+        assert!(text.contains(" scanner, "), "{text}");
+    }
 }
