@@ -1,7 +1,7 @@
 //! Renders the links over the task cells that `comb.js` draws, and their captions in small swarms.
 
 import { html, useEffect, useLayoutEffect, useRef } from "./vendor/preact-htm.js";
-import { isOld } from "./core/model.js";
+import { isOld, taskHealth } from "./core/model.js";
 import { bytes, short } from "./core/words.js";
 import { live } from "./stream.js";
 import { Age, statusText, memo, taskLink, useLive } from "./parts.js";
@@ -78,7 +78,7 @@ function cellTargets(model, plan, load) {
         y: row.middle + y,
         size: plan.size,
         appearance: cell.appearance,
-        colour: service.colour,
+        health: taskHealth(service),
         level: load ? levelOf(cell, load) : 0,
         mark: plan.size >= MIN_NUMBERED_SIZE ? markOf(cell) : "",
         hasFailure: Boolean(cell.failure) && cell.appearance !== "failed",

@@ -41,7 +41,7 @@ export class Comb {
   }
 
   /**
-   * `targets` maps keys to `x`, `y`, `size`, `appearance`, `colour`, `level` (0 to 1), `mark`, `hasFailure`
+   * `targets` maps keys to `x`, `y`, `size`, `appearance`, `health`, `level` (0 to 1), `mark`, `hasFailure`
    * and `isOld`. Without `shouldAnimate`, cells jump to their positions.
    */
   show(targets, width, height, shouldAnimate) {
@@ -159,9 +159,9 @@ export class Comb {
   }
 
   /** Returns the rim, full and pale colours. */
-  coloursOf({ to: { appearance, colour } }) {
+  coloursOf({ to: { appearance, health } }) {
     if (appearance === "starts" || appearance === "failed") return this.colours[appearance];
-    return this.colours[appearance === "done" ? `done${colour}` : colour];
+    return this.colours[appearance === "done" ? `done ${health}` : health];
   }
 
   /** The colour of a small cell. */
@@ -199,7 +199,7 @@ export class Comb {
   }
 }
 
-const COMPARED_FIELDS = ["x", "y", "size", "appearance", "level", "colour", "mark", "hasFailure"];
+const COMPARED_FIELDS = ["x", "y", "size", "appearance", "level", "health", "mark", "hasFailure"];
 const same = (a, b) => COMPARED_FIELDS.every((field) => a[field] === b[field]);
 
 const touches = ({ x, y, size }, [left, top, right, bottom]) =>

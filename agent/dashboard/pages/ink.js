@@ -38,7 +38,7 @@ export function loadGradient(context, { y, size, level }, full, pale) {
   return gradient;
 }
 
-/** Reads the rim, full and pale colours from the style sheet, by service colour and appearance. */
+/** Reads the rim, full and pale colours from the style sheet, by health and appearance. */
 export function readColours() {
   const probe = document.createElement("i");
   document.body.append(probe);
@@ -48,9 +48,9 @@ export function readColours() {
     return [style.color, style.backgroundColor, style.outlineColor];
   };
   const colours = { starts: read("starts"), failed: read("failed"), ink: read("ink")[0] };
-  for (let colour = 0; colour < 9; colour += 1) {
-    colours[colour] = read(`c${colour}`);
-    colours[`done${colour}`] = read(`done c${colour}`);
+  for (const health of ["working", "unknown", "warning", "error"]) {
+    colours[health] = read(`is-${health}`);
+    colours[`done ${health}`] = read(`done is-${health}`);
   }
   probe.remove();
   return colours;

@@ -1,6 +1,7 @@
 //! The rows of the picture: each service with its name, how many of its tasks run, and its update.
 
 import { html } from "./vendor/preact-htm.js";
+import { expectedTasks, isCompleted } from "./core/model.js";
 import { nameParts } from "./core/words.js";
 import { serviceLink, memo } from "./parts.js";
 
@@ -34,7 +35,8 @@ function Name({ service }) {
 export function Count({ service }) {
   if (service.mode === "cron") return html`<span class="count">${service.running > 0 ? "running" : "cron"}</span>`;
   if (service.mode.endsWith("job")) return html`<span class="count">job</span>`;
-  const isShort = service.running < service.desired;
+  if (isCompleted(service)) return html`<span class="count">completed</span>`;
+  const isShort = service.running < expectedTasks(service);
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
-  return html`<span class="count ${appearance}">${service.running}<span>/${service.desired}</span></span>`;
+  return html`<span class="count ${appearance}">${service.running}<span>/${expectedTasks(service)}</span></span>`;
 }

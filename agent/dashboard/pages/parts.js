@@ -105,8 +105,8 @@ export function Spark({ samples, field, max, label }) {
 export const Age = ({ since }) =>
   html`<time datetime=${new Date(since).toISOString()} title=${new Date(since).toLocaleString()}>${age(live.state.at - since)}</time>`;
 
-/** A dot in the colour of the service's cells. */
-export const Dot = ({ service }) => html`<i class="dot c${service ? service.colour : "x"}"></i>`;
+/** A dot in the colour of the service's health. */
+export const Dot = ({ service }) => html`<i class="dot is-${service?.health || "unknown"}"></i>`;
 
 export const serviceLink = (name) => `/view/services/${encodeURIComponent(name)}`;
 export const taskLink = (service, task) => `${serviceLink(service)}?task=${encodeURIComponent(task)}`;

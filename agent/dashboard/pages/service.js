@@ -1,13 +1,14 @@
-//! The page of a service: its task counts, update progress, tasks, failures, traffic peers and log.
+//! The page of a service: its task counts, update progress, requests, tasks, failures, traffic peers and log.
 
 import { html } from "./vendor/preact-htm.js";
 import { request, live } from "./stream.js";
 import { Advice, Age, Dot, ServiceName, Spark, useRequest, useLive } from "./parts.js";
-import { isOld } from "./core/model.js";
+import { expectedTasks, isCompleted, isOld } from "./core/model.js";
 import { bytes, imageName, nameParts, otherTag, rate, short } from "./core/words.js";
 import { Change } from "./change.js";
 import { Failures } from "./failures.js";
 import { Logs } from "./logs.js";
+import { Requests } from "./requests.js";
 import { Tasks } from "./tasks.js";
 
 export function Service({ name, query }) {
@@ -24,6 +25,7 @@ export function Service({ name, query }) {
     <${Explanation} service=${service} />
     <div class="sides">
       <div class="main">
+        <${Requests} service=${service} />
         <${Tasks} cells=${service.cells} by="node" chosen=${task} />
         <${Failures} service=${service} />
         <${Logs} service=${service} task=${task} />
@@ -37,11 +39,14 @@ function Running({ service }) {
   const samples = live.history.get(service.id);
   const now = samples?.at(-1);
   const kinds = { cron: "runs on a schedule", global: "one on each node", "replicated job": "a job", "global job": "a job on each node" };
-  const isShort = service.running < service.desired && !/job|cron/.test(service.mode);
+  const isShort = service.running < expectedTasks(service) && !/job|cron/.test(service.mode);
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
+  let [count, text] = [service.running, ` of ${expectedTasks(service)} running`];
+  if (service.mode === "cron") text = " running now";
+  else if (isCompleted(service)) [count, text] = [service.completed, " completed"];
   return html`<div class="running">
-    <p class="big ${appearance}"><b>${service.running}</b>
-      ${service.mode === "cron" ? " running now" : ` of ${service.desired} running`}
+    <p class="big ${appearance}"><b>${count}</b>
+      ${text}
       ${kinds[service.mode] && html`<small>${kinds[service.mode]}</small>`}</p>
     ${
       now &&
@@ -76,7 +81,7 @@ function Update({ service }) {
 
 /** The manager's own explanation, when tasks are missing. */
 function Explanation({ service }) {
-  const isShort = service.running < service.desired && service.mode !== "cron" && service.update?.state !== "updating";
+  const isShort = service.running < expectedTasks(service) && service.mode !== "cron" && service.update?.state !== "updating";
   const load = async () => (isShort ? request(`/skep/explain/${encodeURIComponent(service.name)}`) : []);
   const { value, error } = useRequest(load, [isShort, service.running, service.desired, service.updated_at]);
   const explanations = (value || []).slice(1).filter((one) => one.text);

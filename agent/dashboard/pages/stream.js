@@ -2,6 +2,7 @@
 //! Also sends all other requests to the manager.
 
 import { derive } from "./core/model.js";
+import { newHistory, record } from "./core/requests.js";
 
 /** The number of load samples to keep, one every two seconds. */
 const MAX_SAMPLES = 90;
@@ -20,6 +21,7 @@ export const live = {
   model: null,
   load: { nodes: {}, tasks: {} },
   history: new Map(),
+  requests: newHistory(Date.now()),
   edges: [],
 };
 
@@ -145,9 +147,10 @@ function merge(objects, changes) {
   return objects;
 }
 
-function load({ nodes, tasks }) {
+function load({ nodes, tasks, requests }) {
   const load = { nodes: merge(live.load.nodes, nodes), tasks: merge(live.load.tasks, tasks) };
   live.load = load;
+  record(live.requests, Date.now(), requests || {}, Object.keys(load.nodes));
   const services = {};
   for (const [id, task] of Object.entries(load.tasks)) {
     const service = live.state?.tasks[id]?.service;

@@ -3,7 +3,7 @@
 import { html, useState } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
 import { Age, statusText, nodeLink, serviceLink, taskLink, useLive } from "./parts.js";
-import { isOld } from "./core/model.js";
+import { isOld, taskHealth } from "./core/model.js";
 import { bytes, otherTag, short } from "./core/words.js";
 
 /** Limits the list, so that the content below it stays visible. */
@@ -39,7 +39,7 @@ function Task({ cell, by, hasLimits, isChosen }) {
   const error =
     cell.appearance === "failed" ? task.message || task.state : failure && `The previous task failed: ${failure.message || failure.state}`;
   return html`<tr class="${cell.appearance} ${isChosen ? "chosen" : ""}">
-    <th scope="row"><a href=${address} aria-current=${isChosen ? "true" : null}><i class="still c${service.colour} ${cell.appearance}"></i>${cell.name}</a></th>
+    <th scope="row"><a href=${address} aria-current=${isChosen ? "true" : null}><i class="still is-${taskHealth(service)} ${cell.appearance}"></i>${cell.name}</a></th>
     <td>${link || "none yet"}</td>
     <td>${statusText(cell)}, <${Age} since=${task.since} />${isOld(task, service) && html`<span class="quiet">, still ${otherTag(task.image, service.image)}</span>`}
       ${cell.appearance === "starts" && task.message && html`<small>${task.message}</small>`}

@@ -25,10 +25,13 @@ pub async fn measure(host_context: &HostContext, context: Option<&NodeContext>) 
     let address = context.map(|context| context.address.clone()).unwrap_or_default();
     let pids = context.map(task_pids).unwrap_or_default();
     let (host, tasks) = blocking(move || read(&dirs, &address, &pids)).await;
+    let network = context.and_then(NodeContext::network);
+    let requests = network.map(|network| network.gateway_counters().borrow().by_service());
     NodeUsageStats {
         at: host_context.clock.now(),
         host,
         tasks,
+        requests: requests.unwrap_or_default(),
         drops: match context {
             Some(context) => drops(context).await,
             None => BTreeMap::new(),

@@ -26,6 +26,7 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+use crate::core::dashboard_health::service_health;
 use crate::core::dashboard_load::{self, Load, load};
 use crate::core::dashboard_objects::Objects;
 use crate::core::dashboard_snapshot::{
@@ -168,6 +169,7 @@ async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>
         let status = api.daemon.status().await;
         let new = RuntimeStatus {
             health: status.health,
+            services: service_health(&status.conditions),
             findings: status.findings,
             active_nodes: active_nodes(&api.daemon.floating_ips()),
         };

@@ -17,6 +17,16 @@ pub struct NodeUsageStats {
     pub tasks: BTreeMap<String, TaskUsageStats>,
     /// Packets that the node's eBPF programs dropped, by reason.
     pub drops: BTreeMap<String, u64>,
+    /// The requests to the node's gateway since the agent started, by the name of the service.
+    pub requests: BTreeMap<String, RequestCounts>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestCounts {
+    pub requests: u64,
+    /// The requests that got a 5xx status.
+    pub errors: u64,
 }
 
 /// The resource usage of a host. Sizes are in bytes, times in nanoseconds.

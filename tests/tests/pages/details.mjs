@@ -1,4 +1,4 @@
-//! Cases for what the dashboard shows about stacks, volumes, failed tasks, logs and events.
+//! Cases for what the dashboard shows about health, requests, stacks, volumes, failed tasks, logs and events.
 
 import assert from "node:assert/strict";
 import { writeLine } from "./server.mjs";
@@ -102,7 +102,8 @@ async function volumes({ manager, page, open }) {
 async function bookkeeping({ page, open }) {
   await open("/view/events");
   await page.getByText("secret db-password was created").waitFor();
-  assert.doesNotMatch(await page.locator(".events").textContent(), /skep-ui|ams-1/);
+  assert.doesNotMatch(await page.locator(".events").textContent(), /skep-ui|ams-1|started a run|completed a run/);
+  await page.locator(".events .wrong").getByText("service report failed a run").waitFor();
 }
 
 async function crashLoops({ page, open }) {
@@ -112,7 +113,76 @@ async function crashLoops({ page, open }) {
   await wrong.getByText("service blog moved a task to ams-2, away from its data on par-1").waitFor();
 }
 
+async function colours({ manager, page, open, folder }) {
+  const healths = ["working", "working", "warning", "error", "unknown"];
+  const services = healths.map((health, at) => [`${health}${at}`, 1, { health }]);
+  const state = swarm(["node1"], [...services, ["migrate", 1, { running: 0, completed: 1 }]]);
+  state.tasks["t5.1"].state = "complete";
+  state.swarm.findings = [{ severity: "warning", text: "service warning2 keeps crashing", advice: {} }];
+  manager.show(state);
+  await open();
+  await page.getByText("All 5 tasks running").waitFor();
+  await page.getByRole("link", { name: "migrate completed" }).waitFor();
+  assert.equal(await page.locator(".count.short").count(), 0);
+  // Reads the colour of a cell from the canvas, once the cell is opaque.
+  const colourOf = async (service) => {
+    const read = (service) => {
+      const canvas = document.querySelector(".canvas");
+      const [all, cell] = [canvas, document.querySelector(`.cell[data-service=${service}]`)].map((one) => one.getBoundingClientRect());
+      const scale = canvas.width / all.width;
+      const [x, y] = [cell.left + cell.width / 2 - all.left, cell.bottom - 5 - all.top];
+      const [red, green, , alpha] = canvas.getContext("2d").getImageData(x * scale, y * scale, 1, 1).data;
+      return alpha === 255 && { red, green };
+    };
+    return (await page.waitForFunction(read, service)).jsonValue();
+  };
+  for (const [service, isGreen] of Object.entries({ s0: true, s1: true, s2: false, s3: false })) {
+    const { red, green } = await colourOf(service);
+    assert.equal(green > red, isGreen, `${service}: ${red}, ${green}`);
+  }
+  await page.screenshot({ path: `${folder}/colours.png` });
+  // A wider font must not push the label below its icon.
+  const height = await page.locator(".level").evaluate((label) => {
+    label.style.letterSpacing = "4px";
+    return label.offsetHeight;
+  });
+  assert.ok(height < 30, `the label is ${height} pixels high`);
+  await open("/view/services/migrate");
+  await page.getByText("1 completed").waitFor();
+}
+
+async function requests({ manager, page, open, folder, wrong }) {
+  const totals = (requests, errors) => ({ requests, errors });
+  const tell = (requests) => manager.tell("load", { requests });
+  await page.clock.setFixedTime(AT);
+  await open("/view/services/blog");
+  await page.getByText("0 requests, 0 errors").waitFor();
+  // The totals of a node that was not measured before are old.
+  await page.getByText("Memory", { exact: true }).first().waitFor();
+  tell({ "late/blog": totals(5000, 70), "n0/blog": totals(10, 0), "n0/shop_web": totals(99, 0) });
+  await page.getByText("10 requests, 0 errors").waitFor();
+  await page.clock.setFixedTime(AT + 100_000);
+  tell({ "late/blog": totals(6000, 70), "n0/blog": null });
+  await page.getByText("1,010 requests, 0 errors").waitFor();
+  // The totals outlast a lost connection, the restart of an agent, and the end of the axis.
+  const resume = manager.disconnect();
+  await page.getByText("The connection is lost").waitFor();
+  resume();
+  await page.getByText("The connection is lost").waitFor({ state: "detached" });
+  await page.clock.setFixedTime(AT + 300_000);
+  tell({ "late/blog": totals(900, 300), "n0/blog": totals(100, 0) });
+  await page.getByText("2,000 requests, 300 errors").waitFor();
+  assert.deepEqual(await page.locator(".requests .axis span").allTextContents(), ["12:00:00", "12:04:00", "12:08:00"]);
+  await page.screenshot({ path: `${folder}/requests.png` });
+  await open("/view/services/shop_db");
+  await page.getByText("1 of 1 running").waitFor();
+  assert.equal(await page.locator(".requests").count(), 0);
+  assert.deepEqual(wrong.splice(0).filter((text) => !text.includes("ERR_INCOMPLETE_CHUNKED_ENCODING")), []);
+}
+
 export const details = [
+  ["colour_means_health", colours],
+  ["a_routed_service_shows_its_requests", requests, { timezoneId: "UTC" }],
   ["a_restarting_task_is_described", restarting],
   ["a_cancelled_task_is_not_shown", cancelled],
   ["log_lines_are_sorted_by_time", sortedLog],

@@ -56,6 +56,8 @@ function service(name, wanted, count, at, settings = {}) {
     mode: wanted === "global" ? "global" : "replicated",
     desired: count,
     running: count,
+    completed: 0,
+    health: "working",
     created_at: AT - 40 * 24 * 60 * MINUTE,
     updated_at: AT - (at + 1) * 55 * MINUTE,
     update: null,
@@ -141,7 +143,7 @@ export function shop() {
   ]);
   for (let slot = 9; slot <= 13; slot += 1) state.tasks[`t0.${slot}`].image = "example/shop:2.8.0";
   Object.assign(state.tasks["t0.8"], { state: "starting", since: AT - 2000 });
-  state.services.s0.running = 12;
+  Object.assign(state.services.s0, { running: 12, health: "starting" });
   state.floating_ips = {
     "192.168.50.100": { active_node: "n2", owners: ["n2", "n0", "n1"] },
     "192.168.50.101": { active_node: "n1", owners: ["n1", "n2", "n0"] },

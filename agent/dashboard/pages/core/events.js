@@ -22,8 +22,13 @@ const FORMATTERS = {
 };
 const BAD_STATES = /^(down|paused|rollback_.*|failed)$/;
 
-/** Skips Skep's own bookkeeping, such as the secrets of a certificate order. */
-export const isRelevant = (event) => !event.Actor.Attributes.internal;
+/** Skips Skep's own bookkeeping, such as the secrets of a certificate order, and cron runs that go well. */
+export function isRelevant(event) {
+  const attributes = event.Actor.Attributes;
+  const changes = Object.keys(attributes).filter((name) => name.endsWith(".new"));
+  const isGoodRun = changes.length === 1 && ["running", "complete"].includes(attributes["run.new"]);
+  return !attributes.internal && !isGoodRun;
+}
 
 /** `text` follows the object's name. `isBad` means that the event needs attention. */
 export function eventText(event) {

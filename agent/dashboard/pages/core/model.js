@@ -2,8 +2,6 @@
 
 import { compare } from "./words.js";
 
-/** The number of service colours. */
-const COLOUR_COUNT = 9;
 /** How long a failure is shown beside the replacement task. */
 const FAILURE_RETENTION_MS = 10 * 60 * 1000;
 
@@ -22,7 +20,6 @@ export function derive(state, old) {
   const services = entries(state.services).sort(
     (a, b) => gatewayFirst(a) - gatewayFirst(b) || compare(a.stack || a.name, b.stack || b.name) || compare(a.name, b.name),
   );
-  colour(services);
   const slots = new Map();
   const cells = new Map(services.map((service) => [service.id, []]));
   for (const [key, tasks] of group(state.tasks)) {
@@ -68,26 +65,6 @@ const reuseArrayIfEqual = (old, now) => (old && areSame(old, now) ? old : now);
 
 /** Returns the old object if the new one has equal fields. */
 const reuseIfEqual = (old, now) => (old && Object.keys(now).every((field) => old[field] === now[field]) ? old : now);
-
-/**
- * Assigns colours by name hash, or the next free one. Older services go first, so their colours are stable.
- */
-function colour(services) {
-  let taken = new Set();
-  for (const service of [...services].sort((a, b) => a.created_at - b.created_at || compare(a.name, b.name))) {
-    if (taken.size === COLOUR_COUNT) taken = new Set();
-    let colour = hash(service.name) % COLOUR_COUNT;
-    while (taken.has(colour)) colour = (colour + 1) % COLOUR_COUNT;
-    taken.add(colour);
-    service.colour = colour;
-  }
-}
-
-function hash(text) {
-  let sum = 7;
-  for (let at = 0; at < text.length; at += 1) sum = (Math.imul(sum, 31) + text.charCodeAt(at)) >>> 0;
-  return (sum ^ (sum >>> 13)) >>> 0;
-}
 
 /** Groups tasks by service and slot, with the current task first. */
 function group(tasks) {
@@ -152,13 +129,22 @@ function lastFailure(tasks, now) {
 /** Whether the task still has the previous image during an update. */
 export const isOld = (task, service) => service.update?.state === "updating" && task.image !== service.image;
 
+/** The number of tasks that should run. A task that has completed for good is not missing. */
+export const expectedTasks = (service) => service.desired - service.completed;
+
+/** Whether all tasks of a service have completed for good. */
+export const isCompleted = (service) => service.completed > 0 && expectedTasks(service) === 0 && service.running === 0;
+
+/** The health that colours a service's running tasks. They work, even while other tasks start. */
+export const taskHealth = (service) => (service.health === "starting" ? "working" : service.health);
+
 const isLongRunning = (service) => service.mode === "replicated" || service.mode === "global";
 
 /** Summarizes the swarm in one sentence. */
 export function headline(state, model) {
   const steady = model.services.filter(isLongRunning);
-  const wanted = steady.reduce((sum, service) => sum + service.desired, 0);
-  const missing = steady.reduce((sum, service) => sum + Math.max(0, service.desired - service.running), 0);
+  const wanted = steady.reduce((sum, service) => sum + expectedTasks(service), 0);
+  const missing = steady.reduce((sum, service) => sum + Math.max(0, expectedTasks(service) - service.running), 0);
   if (state.swarm.health === "down") return "The swarm cannot be changed now";
   if (model.services.length === 0) return "Nothing runs yet";
   const count = (number) => number.toLocaleString("en");

@@ -81,6 +81,7 @@ fn measure() -> NodeUsageStats {
         },
         tasks: BTreeMap::from([("a".to_string(), task(5)), ("b".to_string(), task(7))]),
         drops: BTreeMap::from([("NoRoute".to_string(), 3)]),
+        requests: BTreeMap::new(),
     }
 }
 

@@ -23,6 +23,9 @@ const FINE_BITS: u32 = 10;
 pub struct Load {
     nodes: Objects,
     tasks: Objects,
+    /// The gateways' counters, by `NODE_ID/SERVICE_NAME`. They are totals, so that a reader that misses events
+    /// loses no requests.
+    requests: Objects,
 }
 
 /// Computes the load of the nodes and tasks that are in both measurements. `previous` is the previous result.
@@ -38,7 +41,12 @@ pub fn load(before: &Measurements, current: &Measurements, previous: Option<&Loa
         let tasks = new.tasks.iter();
         tasks.filter_map(move |(id, new)| Some((id, task(old.tasks.get(id)?, new, seconds))))
     });
+    let requests = current.iter().flat_map(|(id, new)| {
+        let services = new.requests.iter();
+        services.map(move |(service, counts)| (format!("{id}/{service}"), counts))
+    });
     Load {
+        requests: encode_objects(previous.map(|previous| &previous.requests), requests),
         nodes: encode_objects(previous.map(|previous| &previous.nodes), nodes),
         tasks: encode_objects(previous.map(|previous| &previous.tasks), tasks),
     }
@@ -50,6 +58,7 @@ pub fn delta_event(old: &Load, new: &Load) -> String {
     let mut text = String::from("{");
     push_changes(&mut text, "nodes", &old.nodes, &new.nodes);
     push_changes(&mut text, "tasks", &old.tasks, &new.tasks);
+    push_changes(&mut text, "requests", &old.requests, &new.requests);
     text.push('}');
     text
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_model::api::dashboard_events;
+use skep_model::api::dashboard_events::{self, ServiceHealth};
 use skep_model::api::finding::{Finding, Health};
 use skep_model::*;
 use skep_orchestrator::floating_ip::format_ip;
@@ -51,6 +51,8 @@ pub struct RuntimeStatus {
     /// The swarm's health, as `GET /skep/status` reports it.
     pub health: Health,
     pub findings: Vec<Finding>,
+    /// The health of each service, by name.
+    pub services: BTreeMap<String, ServiceHealth>,
     /// For each floating IP, the name of the node that currently holds it.
     pub active_nodes: BTreeMap<String, String>,
 }
@@ -97,7 +99,7 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
                 (task.id.to_string(), text.unwrap_or_else(make))
             })
             .collect(),
-        services: encode_objects(previous(|old| &old.services), services(state)),
+        services: encode_objects(previous(|old| &old.services), services(state, &input.status)),
         networks: encode_objects(previous(|old| &old.networks), networks(state)),
         floating_ips: encode_objects(
             previous(|old| &old.floating_ips),
@@ -157,13 +159,29 @@ fn node(subnets: &Subnets, node: &Node, leader: Option<&NodeId>) -> dashboard_ev
     }
 }
 
-fn services(state: &ClusterState) -> impl Iterator<Item = (&str, dashboard_events::Service)> {
+fn services<'a>(
+    state: &'a ClusterState,
+    status: &RuntimeStatus,
+) -> impl Iterator<Item = (&'a str, dashboard_events::Service)> {
     let is_strict = is_strict(state);
     let services = swarm_summary::services(state).into_iter();
-    services.map(move |entry| (entry.service.id.as_str(), service(state, &entry, is_strict)))
+    services.map(move |entry| {
+        // The status is polled, so it lacks a new service.
+        let health = status.services.get(&entry.service.spec.name).copied();
+        let health = health.unwrap_or(ServiceHealth::Starting);
+        (
+            entry.service.id.as_str(),
+            service(state, &entry, health, is_strict),
+        )
+    })
 }
 
-fn service(state: &ClusterState, counted: &ServiceTasks, is_strict: bool) -> dashboard_events::Service {
+fn service(
+    state: &ClusterState,
+    counted: &ServiceTasks,
+    health: ServiceHealth,
+    is_strict: bool,
+) -> dashboard_events::Service {
     let ServiceTasks {
         service,
         tasks,
@@ -184,6 +202,11 @@ fn service(state: &ClusterState, counted: &ServiceTasks, is_strict: bool) -> das
         mode: mode(service),
         desired: status.desired_tasks,
         running: status.running_tasks,
+        completed: match counted.is_long_running() {
+            true => status.desired_tasks.saturating_sub(counted.expected_tasks()),
+            false => 0,
+        },
+        health,
         created_at: to_millis(service.meta.created_at),
         updated_at: to_millis(service.meta.updated_at),
         update: service

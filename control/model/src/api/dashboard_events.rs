@@ -69,6 +69,9 @@ pub struct Service {
     /// The desired number of tasks.
     pub desired: u64,
     pub running: u64,
+    /// The number of desired tasks that have completed, and need no replacement.
+    pub completed: u64,
+    pub health: ServiceHealth,
     pub created_at: i64,
     pub updated_at: i64,
     pub update: Option<UpdateProgress>,
@@ -76,6 +79,17 @@ pub struct Service {
     pub networks: Vec<NetworkId>,
     /// The host names that the gateway routes to the service.
     pub hosts: Vec<String>,
+}
+
+/// The worst condition of a service, its routes and its published ports. Later variants are worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ServiceHealth {
+    Working,
+    Starting,
+    Unknown,
+    Warning,
+    Error,
 }
 
 #[derive(Debug, Serialize)]

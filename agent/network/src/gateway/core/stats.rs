@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use skep_model::RequestCounts;
 use skep_model::api::gateway::RouterStats;
 use skep_routing::feed::{Counts, DURATION_BUCKETS, RouterCounts};
 
@@ -62,6 +63,21 @@ impl GatewayStats {
                 self.totals.entry(router).or_default().add(&increment.counts);
             }
         }
+    }
+
+    /// Returns the totals of each service, by name.
+    pub fn by_service(&self) -> BTreeMap<String, RequestCounts> {
+        let mut services: BTreeMap<String, RequestCounts> = BTreeMap::new();
+        for (router, counts) in self
+            .totals
+            .iter()
+            .filter(|(router, _)| !router.service.is_empty())
+        {
+            let total = services.entry(router.service.clone()).or_default();
+            total.requests = total.requests.saturating_add(sum(&counts.responses));
+            total.errors = total.errors.saturating_add(counts.responses[4]);
+        }
+        services
     }
 
     /// Returns one row per router, sorted by service and router.

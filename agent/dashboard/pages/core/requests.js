@@ -1,0 +1,57 @@
+//! Turns the gateways' counters into each service's requests over time. Pure functions.
+
+/** The length of the time axis, in steps. When it is full, the steps double in length. */
+export const STEP_COUNT = 60;
+const FIRST_STEP_MS = 4000;
+
+/**
+ * `counters` has the last totals by `NODE_ID/SERVICE_NAME`, `nodes` the time of each node's last totals, and
+ * `services` the `requests` and `errors` of each step, by name. Times are in Unix milliseconds.
+ */
+export const newHistory = (since) => ({ since, step: FIRST_STEP_MS, counters: new Map(), nodes: new Map(), services: new Map() });
+
+/** Adds the requests since the previous call. `changes` has the totals that have changed, and `nodes` the ids of all measured nodes. */
+export function record(history, at, changes, nodes) {
+  while (at - history.since >= history.step * STEP_COUNT) compress(history);
+  for (const [key, now] of Object.entries(changes)) {
+    // A node that does not respond keeps its totals.
+    if (!now) continue;
+    const [node, service] = key.split("/");
+    const old = history.counters.get(key);
+    history.counters.set(key, now);
+    // A node's first totals are from before the page was opened.
+    if (!history.nodes.has(node)) continue;
+    // An agent that has restarted counts from zero.
+    const base = old && old.requests <= now.requests && old.errors <= now.errors ? old : { requests: 0, errors: 0 };
+    spread(history, service, history.nodes.get(node), at, { requests: now.requests - base.requests, errors: now.errors - base.errors });
+  }
+  const counted = Object.keys(changes).map((key) => key.split("/")[0]);
+  for (const node of [...nodes, ...counted]) history.nodes.set(node, at);
+}
+
+/** Divides the counts among the steps of a period, which is long if the stream was interrupted. */
+function spread(history, service, from, to, counts) {
+  if (!history.services.has(service)) history.services.set(service, emptySteps());
+  const steps = history.services.get(service);
+  const [start, end] = [Math.min(from, to - 1), to].map((time) => Math.max(0, time - history.since) / history.step);
+  steps.forEach((step, at) => {
+    const share = end > start ? Math.max(0, Math.min(end, at + 1) - Math.max(start, at)) / (end - start) : Number(at === 0);
+    step.requests += counts.requests * share;
+    step.errors += counts.errors * share;
+  });
+}
+
+function compress(history) {
+  history.step *= 2;
+  for (const [service, old] of history.services) {
+    history.services.set(
+      service,
+      emptySteps().map((_, at) => total(old.slice(2 * at, 2 * at + 2))),
+    );
+  }
+}
+
+const emptySteps = () => Array.from({ length: STEP_COUNT }, () => total([]));
+
+export const total = (steps) =>
+  steps.reduce((sum, step) => ({ requests: sum.requests + step.requests, errors: sum.errors + step.errors }), { requests: 0, errors: 0 });

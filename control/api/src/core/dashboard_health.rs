@@ -1,0 +1,62 @@
+//! Derives the colour of each service on the dashboard from the conditions.
+
+use std::collections::BTreeMap;
+
+use skep_model::api::condition::{Condition, State};
+use skep_model::api::dashboard_events::ServiceHealth;
+use skep_model::api::finding::Severity;
+
+/// Returns the health of each service, by name.
+pub fn service_health(conditions: &[Condition]) -> BTreeMap<String, ServiceHealth> {
+    let mut services = BTreeMap::new();
+    for condition in conditions {
+        if !["service", "cron-job", "route", "published-port"].contains(&condition.kind.as_str()) {
+            continue;
+        }
+        let health = match &condition.state {
+            State::Working => ServiceHealth::Working,
+            State::Starting => ServiceHealth::Starting,
+            State::Unknown { .. } => ServiceHealth::Unknown,
+            State::Failing { findings } => match findings.iter().map(|finding| finding.severity).max() {
+                Some(Severity::Error) => ServiceHealth::Error,
+                Some(Severity::Warning) | None => ServiceHealth::Warning,
+            },
+        };
+        // A published port is named `SERVICE:PORT/PROTOCOL`.
+        let name = condition.object.split(':').next().unwrap_or_default();
+        let worst = services.entry(name.to_string()).or_insert(health);
+        *worst = health.max(*worst);
+    }
+    services
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::api::finding::Finding;
+
+    use super::*;
+
+    #[test]
+    fn a_service_has_the_worst_health_of_its_parts() {
+        let failing = |object| Condition::failing(object, Finding::error("id", "text", ""), 0);
+        let conditions = [
+            ("service", Condition::working("web", 0)),
+            ("route", failing("web")),
+            ("published-port", failing("mail:25/tcp")),
+            ("service", Condition::starting("mail")),
+            ("service", Condition::working("db", 0)),
+            ("volume", failing("db")),
+        ];
+        let conditions = conditions.map(|(kind, condition)| Condition {
+            kind: kind.to_string(),
+            ..condition
+        });
+        let expected = [
+            ("db", ServiceHealth::Working),
+            ("mail", ServiceHealth::Error),
+            ("web", ServiceHealth::Error),
+        ];
+        let expected = expected.map(|(name, health)| (name.to_string(), health));
+        assert_eq!(service_health(&conditions), expected.into());
+    }
+}
