@@ -1,7 +1,7 @@
 //! The steps of a deployment: translate and check the project, build its images, show the changes, and apply
 //! them. Nothing changes in the swarm before every check has passed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -12,11 +12,12 @@ use skep_orchestrator::{labels, local_image};
 
 use crate::core::deployment::Deployment;
 use crate::core::desired_stack::{Report, Stack, StackService};
-use crate::core::image::{self, Distribution, ResolveImage};
+use crate::core::image::{self, Distribution, Failures, ResolveImage};
 use crate::core::plan::{Step, obsolete_services, orphan_conflicts};
 use crate::core::swarm_state::Swarm;
 use crate::core::translate::translate;
 use crate::core::{kept_volumes, platforms, takeover, unsupported, update_order};
+use crate::image_volumes::MissingImages;
 use crate::io::compose::Compose;
 use crate::io::logins::Logins;
 use crate::io::project_files::Files;
@@ -59,9 +60,6 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     changes.extend(compare_secrets_and_configs(&stack, &swarm, &mut reasons, &mut report).await?);
     report.errors.extend(manager::check(&stack, &removed).await?);
     report.check()?;
-    for warning in &report.warnings {
-        say_error!("warning: {warning}");
-    }
 
     let built = project
         .services
@@ -72,8 +70,9 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         say_error!("Building {built} on {}", swarm.node);
         compose.build()?;
     }
-    let (mut steps, orders) = plan(options, std::mem::take(&mut stack.services), &swarm, reasons).await?;
-    image_volumes::warn_about_late_mounts(&steps, &swarm).await;
+    let services = std::mem::take(&mut stack.services);
+    let (mut steps, orders) = plan(options, services, &swarm, reasons, &mut report).await?;
+    image_volumes::warn_about_late_mounts(&steps, &swarm, &mut report).await;
     changes.extend(steps.iter().filter_map(Step::describe));
     changes.extend(
         removed
@@ -87,6 +86,9 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     print_placement(&stack, &steps, &swarm);
     if !changes.is_empty() && !orders.is_empty() {
         say!("Update order:\n  {}", orders.join("\n  "));
+    }
+    for warning in report.warning_lines() {
+        say_error!("warning: {warning}");
     }
     if options.dry_run {
         if !built.is_empty() {
@@ -257,6 +259,7 @@ async fn plan(
     services: Vec<StackService>,
     swarm: &Swarm,
     mut reasons: Reasons,
+    report: &mut Report,
 ) -> anyhow::Result<(Vec<Step>, Vec<String>)> {
     let logins = match options.with_registry_auth {
         true => Logins::read()?,
@@ -265,7 +268,8 @@ async fn plan(
     let mut resolved = BTreeMap::new();
     let mut planned = Vec::new();
     let mut orders = Vec::new();
-    let mut missing_images = BTreeSet::new();
+    let mut unresolved = Failures::default();
+    let mut missing_images = MissingImages::default();
     for mut service in services {
         let existing = swarm.service(&service.spec.name);
         let mut reasons = reasons.remove(&service.spec.name).unwrap_or_default();
@@ -281,7 +285,7 @@ async fn plan(
                 ResolveImage::Always if service.is_pulled_once => ResolveImage::Changed,
                 when => when,
             };
-            resolve_image(&mut service.spec, existing, when, &mut resolved).await;
+            resolve_image(&mut service.spec, existing, when, &mut resolved, &mut unresolved).await;
         } else if !options.dry_run {
             manager::require_image(&service.spec.task.container.image).await?;
         }
@@ -295,7 +299,10 @@ async fn plan(
         orders.extend(update_order::choose(&mut service, has_check));
         planned.push((service, existing, reasons));
     }
-    image_volumes::warn_about_missing(&missing_images, swarm);
+    if let Some(failures) = unresolved.describe() {
+        report.warn(format!("cannot resolve {failures}"));
+    }
+    missing_images.warn(swarm, report);
     let specs = planned.iter_mut().map(|(service, ..)| &mut service.spec);
     platforms::share(specs.collect(), swarm.platform())?;
     let steps = planned.into_iter().map(|(service, existing, reasons)| {
@@ -326,6 +333,7 @@ async fn resolve_image(
     existing: Option<&Service>,
     when: ResolveImage,
     resolved: &mut BTreeMap<String, Option<Distribution>>,
+    failures: &mut Failures,
 ) {
     let mut kept = spec.clone();
     let is_kept = existing.is_some_and(|existing| image::keep(&mut kept, &existing.spec));
@@ -335,7 +343,7 @@ async fn resolve_image(
     if is_resolved && !resolved.contains_key(&name) {
         say_error!("Resolving {name}");
         let response = manager::distribution(&name, container.registry_auth.as_deref()).await;
-        let response = response.inspect_err(|error| say_error!("warning: cannot resolve {name}: {error:#}"));
+        let response = response.map_err(|error| failures.0.insert(name.clone(), format!("{error:#}")));
         resolved.insert(name.clone(), response.ok());
     }
     match resolved.get(&name) {

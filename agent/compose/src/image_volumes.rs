@@ -7,38 +7,60 @@ use std::collections::BTreeSet;
 use skep_host::say_error;
 use skep_model::{Platform, ServiceMode, ServiceSpec};
 
+use crate::core::desired_stack::Report;
+use crate::core::image::Failures;
 use crate::core::plan::Step;
 use crate::core::swarm_state::Swarm;
 use crate::core::{image_files, kept_volumes, platforms};
 use crate::io::images;
 
-/// Adds a mount for each volume of the service's image. A dry run pulls nothing, and adds the image to
-/// `missing` instead.
+/// The images whose volumes are unknown, because the manager lacks them.
+#[derive(Default)]
+pub struct MissingImages {
+    /// The images that were not pulled, as in a dry run.
+    skipped: BTreeSet<String>,
+    failed: Failures,
+}
+
+impl MissingImages {
+    /// Adds one warning for each kind of missing image.
+    pub fn warn(self, swarm: &Swarm, report: &mut Report) {
+        let node = &swarm.node;
+        if !self.skipped.is_empty() {
+            report.warn(format!(
+                "the plan may miss volumes that these images declare, because {node} lacks them: {}",
+                Vec::from_iter(self.skipped).join(", ")
+            ));
+        }
+        if let Some(failures) = self.failed.describe() {
+            report.warn_of_danger(format!(
+                "{node} cannot pull {failures}. If an image declares a VOLUME, its services may lose that data at each \
+                 restart. Check the image's name, pass --with-registry-auth, or list the paths under volumes"
+            ));
+        }
+    }
+}
+
+/// Adds a mount for each volume of the service's image. A dry run pulls nothing.
 ///
-/// If the manager cannot get the image, this function warns, and keeps the volumes of the deployed service. The
-/// service may still run, because other nodes may have the image.
-pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool, missing: &mut BTreeSet<String>) {
+/// If the manager lacks the image, this function adds it to `missing`, and keeps the volumes of the deployed
+/// service. The service may still run, because other nodes may have the image.
+pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool, missing: &mut MissingImages) {
     if !kept_volumes::is_enabled(spec) {
         return;
     }
     let image = &spec.task.container.image;
     let has_tasks = !matches!(&spec.mode, Some(ServiceMode::Replicated(mode)) if mode.replicas == Some(0));
-    let node = &swarm.node;
     let found = match images::volumes(image).await {
         Ok(paths) => Some(paths),
         Err(_) if is_dry_run || !has_tasks => {
-            missing.insert(image.clone());
+            missing.skipped.insert(image.clone());
             None
         }
+        Err(_) if missing.failed.0.contains_key(image) => None,
         Err(_) => {
-            let warn = |error: &anyhow::Error| {
-                say_error!(
-                    "warning: {node} cannot pull {image}: {error:#}. If this image declares a VOLUME, {} may lose that data \
-                at each restart. Check the image's name, pass --with-registry-auth, or list the paths under volumes",
-                    spec.name
-                )
-            };
-            pull(spec, swarm).await.inspect_err(warn).ok()
+            let record = |error| missing.failed.0.insert(image.clone(), format!("{error:#}"));
+            pull(spec, swarm).await.map_err(record).ok()
         }
     };
     let paths = found.unwrap_or_else(|| {
@@ -49,28 +71,17 @@ pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool, missi
     kept_volumes::add(spec, paths.iter().map(String::as_str));
 }
 
-/// Warns once about all images that [`keep`] has not pulled.
-pub fn warn_about_missing(images: &BTreeSet<String>, swarm: &Swarm) {
-    if !images.is_empty() {
-        say_error!(
-            "warning: the plan may miss volumes that these images declare, because {} lacks them: {}",
-            swarm.node,
-            Vec::from_iter(images.iter().map(String::as_str)).join(", ")
-        );
-    }
-}
-
 /// Warns about each [late mount](image_files::LateMount), unless its image has nothing at the mount's target.
-pub async fn warn_about_late_mounts(steps: &[Step], swarm: &Swarm) {
+pub async fn warn_about_late_mounts(steps: &[Step], swarm: &Swarm, report: &mut Report) {
     let services = Vec::from_iter(steps.iter().map(|step| &step.service));
     for mount in image_files::late_mounts(&services, swarm) {
         match images::has_path(mount.image, mount.target).await {
             Ok(false) => {}
-            Ok(true) => say_error!("warning: {}", mount.warning()),
-            Err(error) => say_error!(
-                "warning: {}. The image may have no such path, but it cannot be checked: {error:#}",
+            Ok(true) => report.warn_of_danger(mount.warning()),
+            Err(error) => report.warn(format!(
+                "{}. The image may have no such path, but it cannot be checked: {error:#}",
                 mount.warning()
-            ),
+            )),
         }
     }
 }

@@ -80,6 +80,8 @@ pub struct IpamRequest {
 pub struct Report {
     pub errors: Vec<String>,
     pub warnings: Vec<String>,
+    /// The `warnings` that say how data can be lost or exposed.
+    dangers: BTreeSet<String>,
 }
 
 impl Report {
@@ -93,6 +95,34 @@ impl Report {
         if !self.warnings.contains(&text) {
             self.warnings.push(text);
         }
+    }
+
+    /// Adds a warning that says how data can be lost or exposed.
+    pub fn warn_of_danger(&mut self, text: String) {
+        self.dangers.insert(text.clone());
+        self.warn(text);
+    }
+
+    /// Returns the warnings to print. Keys that have the same warning share a line. The dangerous warnings come
+    /// last, where a long output does not hide them.
+    pub fn warning_lines(&self) -> Vec<String> {
+        let mut lines: Vec<(bool, Vec<&str>, &str)> = Vec::new();
+        for warning in &self.warnings {
+            let keyed = warning
+                .split_once(": ")
+                .filter(|_| warning.starts_with("services."));
+            let (key, text) = keyed.map_or((None, warning.as_str()), |(key, text)| (Some(key), text));
+            match lines.iter_mut().find(|(.., other)| *other == text) {
+                Some((_, keys, _)) => keys.extend(key),
+                None => lines.push((self.dangers.contains(warning), Vec::from_iter(key), text)),
+            }
+        }
+        lines.sort_by_key(|(is_dangerous, ..)| *is_dangerous);
+        let format = |(_, keys, text): (bool, Vec<&str>, &str)| match keys.is_empty() {
+            true => text.to_string(),
+            false => format!("{}: {text}", keys.join(", ")),
+        };
+        lines.into_iter().map(format).collect()
     }
 
     /// Fails with all errors, if there are any.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
-use skep_model::{MountKind, ServiceSpec};
+use skep_model::{Mount, MountKind, ServiceSpec};
 use skep_orchestrator::{deployment_label, service_defaults};
 
 use super::desired_stack::IMAGE_LABEL;
@@ -32,24 +32,22 @@ pub fn describe(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     changed.chain(replaced).collect()
 }
 
-/// Names the volumes that the new spec replaces with others. The service then starts without their data.
+/// Names the volumes that the new spec no longer mounts. The service then starts without their data.
 fn replaced_volumes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let mounts = old.task.container.mounts.iter();
-    let named = mounts.filter(|mount| mount.kind() == MountKind::Volume && !mount.source.is_empty());
-    let replaced = named.filter_map(|old| {
-        let mut mounts = new.task.container.mounts.iter();
-        let new = mounts.find(|new| new.target == old.target && new.source != old.source)?;
-        let source = if new.source.is_empty() {
-            "an empty mount"
-        } else {
-            &new.source
-        };
-        Some(format!(
-            "{}: {} -> {source}. The data in {1} is not copied",
-            old.target, old.source
-        ))
-    });
-    replaced.collect()
+    let mounts = || new.task.container.mounts.iter();
+    let named = old.task.container.mounts.iter();
+    let named = named.filter(|old| old.kind() == MountKind::Volume && !old.source.is_empty());
+    let dropped = named.filter(|old| mounts().all(|new| new.source != old.source));
+    let describe = |old: &Mount| {
+        let new = mounts().find(|new| new.target == old.target && !new.source.is_empty());
+        format!(
+            "volume at {}: {} -> {}. The service starts without the data in {1}",
+            old.target,
+            old.source,
+            new.map_or("none", |new| &new.source)
+        )
+    };
+    dropped.map(describe).collect()
 }
 
 fn changed_keys<'a>(old: &'a Map<String, Value>, new: &'a Map<String, Value>) -> Vec<&'a str> {

@@ -1,5 +1,7 @@
 //! Image names, and the rules by which a tag is pinned to its digest in the registry.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 use skep_model::{Platform, ServiceSpec};
 
@@ -102,5 +104,21 @@ fn set(spec: &mut ServiceSpec, image: String, platforms: Vec<Platform>) {
     // The Compose key `platform` takes precedence over the image's platforms.
     if placement.platforms.is_empty() {
         placement.platforms = platforms;
+    }
+}
+
+/// The images for which a request has failed, each with its error.
+#[derive(Default)]
+pub struct Failures(pub BTreeMap<String, String>);
+
+impl Failures {
+    /// Names all images, but only the first error, because the cause is usually the same. `None` if there is none.
+    pub fn describe(&self) -> Option<String> {
+        let (first, error) = self.0.first_key_value()?;
+        let names = Vec::from_iter(self.0.keys().map(String::as_str)).join(", ");
+        Some(match self.0.len() {
+            1 => format!("{names}: {error}"),
+            _ => format!("{names}. For {first}: {error}"),
+        })
     }
 }

@@ -200,6 +200,31 @@ fn a_new_service_must_not_write_to_the_volume_of_an_orphan() {
 #[test]
 fn the_plan_names_a_replaced_volume() {
     let [old, new] = ["data", "nfs"].map(|name| spec(with_volume(name, false)));
-    let replaced = "/data: shop_data -> nfs. The data in shop_data is not copied";
+    let replaced = "volume at /data: shop_data -> nfs. The service starts without the data in shop_data";
     assert_eq!(diff::describe(&old, &new), ["Mounts", replaced]);
+    assert_eq!(
+        diff::describe(&old, &spec(json!({})))[1],
+        replaced.replace("nfs", "none")
+    );
+    let mut moved = old.clone();
+    moved.task.container.mounts[0].target = "/elsewhere".to_string();
+    assert_eq!(diff::describe(&old, &moved), ["Mounts"]);
+}
+
+#[test]
+fn each_warning_is_printed_once_and_the_dangerous_ones_last() {
+    let on_host = json!({"network_mode": "host", "ports": [{"target": 80, "published": "80"}]});
+    let (_, mut report) = run(
+        &json!({"a": mounting(&["/srv/new"]), "b": on_host, "c": on_host}),
+        &swarm(),
+        false,
+    );
+    report.warn("a later remark".to_string());
+    let lines = report.warning_lines();
+    assert_eq!(lines.len(), 3, "{lines:?}");
+    assert!(
+        lines[0].starts_with("services.b.ports, services.c.ports: ignored"),
+        "{lines:?}"
+    );
+    assert!(lines[2].contains("will be created empty"), "{lines:?}");
 }

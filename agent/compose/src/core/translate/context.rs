@@ -60,6 +60,11 @@ impl Context<'_> {
         self.report.warn(format!("services.{}.{key}: {text}", self.key));
     }
 
+    pub fn warn_of_danger(&mut self, key: &str, text: impl Display) {
+        self.report
+            .warn_of_danger(format!("services.{}.{key}: {text}", self.key));
+    }
+
     /// Parses the value of an enum field.
     pub fn parse<T: StringEnum>(&mut self, key: &str, text: &str) -> OpenEnum<T> {
         let value = T::parse(text);

@@ -55,7 +55,7 @@ fn warn_about_spread_volumes(services: &[StackService], report: &mut Report) {
                 .iter()
                 .filter(|other| other.needs.volumes.contains(volume));
             if service.needs.slots > 1 || users.count() > 1 {
-                report.warn(format!(
+                report.warn_of_danger(format!(
                     "the deploy keys let {} run on several nodes, and each node has its own volume {volume}",
                     service.spec.name
                 ));
@@ -73,7 +73,7 @@ fn warn_about_missing_paths(group: &Group, node: &str, is_inspected: bool, repor
             true => format!("{path} does not exist on {node}, and will be created empty"),
             false => format!("if {path} does not exist on {node}, it will be created empty"),
         };
-        report.warn(format!(
+        report.warn_of_danger(format!(
             "{text}. If another node has its files, name that node in deploy.placement.constraints"
         ));
     }
@@ -100,7 +100,7 @@ fn split_if_placed_apart<'a>(group: Group<'a>, swarm: &Swarm, report: &mut Repor
             "{text}. Change the constraints, or choose a node for {} too",
             free.spec.name
         )),
-        None => report.warn(format!("{text}, so each node has its own files")),
+        None => report.warn_of_danger(format!("{text}, so each node has its own files")),
     }
     group.split()
 }

@@ -82,7 +82,7 @@ fn limit_families(cx: &mut Context, spec: &mut ServiceSpec, given: &[&Port]) {
                 .entry(label.to_string())
                 .or_insert("false".to_string());
         } else if !is_open(port, true) {
-            cx.warn("ports", format!("0.0.0.0:{ports} may be open for IPv6 too"));
+            cx.warn_of_danger("ports", format!("0.0.0.0:{ports} may be open for IPv6 too"));
         } else if is_ipv6(port) && port.mode != "host" && !spec.labels.contains_key(label) {
             let text = format!(
                 "[::]:{ports} accepts IPv6 clients only if the swarm or the service has {label}=true"

@@ -53,7 +53,7 @@ fn check_lookup(cx: &mut Context, name: &str, is_constrained: bool) {
     let nodes = swarm.volumes.unreachable.join(", ");
     let text = format!("cannot check whether {name} exists on {nodes}");
     if is_constrained {
-        cx.warn("volumes", text);
+        cx.warn_of_danger("volumes", text);
     } else {
         let advice =
             "Bring the nodes back or remove them, or choose a node with deploy.placement.constraints";

@@ -56,7 +56,7 @@ pub fn choose(group: &Group, swarm: &Swarm, report: &mut Report) -> Result<Choic
             .first()
             .filter(|claim| !swarm.meets(&claim.node, &constraints))
         {
-            report.warn(format!(
+            report.warn_of_danger(format!(
                 "{}, which the constraints of {} exclude. Take the data along with 'skep volume move'",
                 claim.reason,
                 group.names()
