@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use skep_client::docker_api::{Service, Task};
 use skep_host::say_error;
-use skep_model::{ServiceSpec, TaskState, UpdateState};
+use skep_model::{NodeState, ServiceSpec, TaskState, UpdateState};
 use skep_orchestrator::state::{is_job, node_name};
 use skep_orchestrator::{deployment_label, labels, local_image};
 use tokio::time::{Instant, sleep};
 
 use crate::core::plan::{Action, Step};
-use crate::core::progress::{Failure, Phase, Progress, task_error};
+use crate::core::progress::{Failure, Phase, Progress, lost_runs, task_error};
 use crate::io::{manager, nodes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -91,6 +91,10 @@ async fn track<'a>(
         let snapshot = Snapshot::read(stack).await?;
         observe(tracked, &snapshot, start.elapsed()).await?;
         for (name, entry) in tracked.iter_mut() {
+            if let (Some(service), tasks) = snapshot.find(name) {
+                let rerun = rerun_lost_job(&mut entry.progress, service, &tasks);
+                rerun.await.with_context(|| format!("run {name} again"))?;
+            }
             if let (Some(service), tasks) = snapshot.find(name)
                 && let Some(failure) = entry.progress.outage(service, &tasks, start.elapsed())
                 && would_restore(&snapshot, name)
@@ -168,6 +172,36 @@ async fn observe(
         entry.text = text;
     }
     Ok(())
+}
+
+/// Runs a job again if it has lost its node. The swarm does not, because the job's restart condition is `none`.
+async fn rerun_lost_job(progress: &mut Progress, service: &Service, tasks: &[&Task]) -> anyhow::Result<()> {
+    if lost_runs(service, tasks).next().is_none() {
+        return Ok(());
+    }
+    let nodes = nodes::read().await?;
+    let live = nodes.iter().filter(|node| node.state() != NodeState::Down);
+    let Some(task) = progress.due_rerun(service, tasks, &live.map(|node| node.id.clone()).collect()) else {
+        return Ok(());
+    };
+    let node = nodes.iter().find(|node| node.id == task.node_id);
+    let node = node.map_or(task.node_id.as_str(), node_name);
+    say_error!(
+        "{}: its node {node} is down or drained, so the job runs again",
+        service.spec.name
+    );
+    progress.note_rerun();
+    update_in_deployment(service, service.spec.clone()).await
+}
+
+/// Updates the service as a further step of its deployment, so that a rollback still undoes all of it.
+async fn update_in_deployment(service: &Service, mut spec: ServiceSpec) -> anyhow::Result<()> {
+    if let Some(number) = deployment_label::number(&spec) {
+        deployment_label::set(&mut spec, number, service.version.index);
+    }
+    manager::put_service(&spec, Some((&service.id, service.version.index)), None)
+        .await
+        .map(drop)
 }
 
 /// Records when a job's update began to wait for an earlier run. Fails if the wait reaches `timeout`.
@@ -263,11 +297,8 @@ pub async fn remove_volume_pins(stack: &str, steps: &[Step]) -> anyhow::Result<(
         let service = service.with_context(|| format!("service {name} was removed"))?;
         // Edit the spec that was just fetched, not the one that this command deployed. Somebody may have
         // changed the service during the rollout.
-        if let Some(mut spec) = without_constraint(&service.spec, pin) {
-            if let Some(number) = deployment_label::number(&spec) {
-                deployment_label::set(&mut spec, number, service.version.index);
-            }
-            manager::put_service(&spec, Some((&service.id, service.version.index)), None).await?;
+        if let Some(spec) = without_constraint(&service.spec, pin) {
+            update_in_deployment(service, spec).await?;
         }
     }
     Ok(())

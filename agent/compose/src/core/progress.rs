@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_client::docker_api::{Service, Task};
-use skep_model::{RestartCondition, ServiceMode, ServiceSpec, StringEnum, TaskId, TaskState, UpdateState};
+use skep_model::{
+    NodeId, RestartCondition, ServiceMode, ServiceSpec, StringEnum, TaskId, TaskState, UpdateState,
+};
 use skep_orchestrator::cron::SCHEDULE_LABEL;
 use skep_orchestrator::health_check_errors::STILL_UNHEALTHY;
 use skep_orchestrator::state::is_job;
@@ -58,6 +60,8 @@ pub struct Progress {
     /// Whether the service already had the project's spec before this deployment, as the result of a
     /// rollback. That earlier rollback is not a failure of this deployment.
     was_rollback: bool,
+    /// Whether the job has been run again, because it lost its node.
+    is_second_run: bool,
     /// The tasks that had ended before the deployment.
     history: BTreeSet<TaskId>,
     /// The tasks that have failed during the deployment. They are copied here, because the swarm may delete
@@ -82,6 +86,7 @@ impl Progress {
             is_changed,
             was_rollback: !is_changed
                 && service.is_some_and(|service| service.update_status.state.is_rollback()),
+            is_second_run: false,
             history: ended.map(|task| task.id.clone()).collect(),
             failed: BTreeMap::new(),
             running_since: None,
@@ -158,6 +163,26 @@ impl Progress {
         })
     }
 
+    /// Returns the task of a job that has lost its node, if the job may run again now. That is once none of its
+    /// tasks can still run: each has ended, or its node is not in `live_nodes`.
+    pub fn due_rerun<'a>(
+        &self,
+        service: &Service,
+        tasks: &[&'a Task],
+        live_nodes: &BTreeSet<NodeId>,
+    ) -> Option<&'a Task> {
+        let may_run = |task: &&Task| !has_ended(task) && live_nodes.contains(&task.node_id);
+        lost_runs(service, tasks)
+            .next()
+            .filter(|_| !self.is_second_run && !tasks.iter().any(may_run))
+    }
+
+    /// Notes that the job runs again. It does so only once, because it may be what brings its nodes down.
+    pub fn note_rerun(&mut self) {
+        self.is_second_run = true;
+        self.best = None;
+    }
+
     fn needs_monitoring(&self, service: &Service, current: &[&Task]) -> bool {
         let is_monitored = self.is_changed && service.update_status.state == UpdateState::Completed;
         let may_be_unstable = self.is_changed || current.iter().any(|task| has_failed(&service.spec, task));
@@ -205,8 +230,8 @@ impl Progress {
             };
             return Err(self.failure(reason.to_string(), named.next().copied()));
         }
-        if let Some(task) = current.iter().find(|task| is_lost_job(&service.spec, task)) {
-            let reason = "its node is down or drained, and the job is not restarted. Deploy again to run it";
+        if let Some(task) = lost_runs(service, current).next().filter(|_| self.is_second_run) {
+            let reason = "the job has lost its node twice. Deploy again to run it";
             return Err(self.failure(reason.to_string(), Some(task)));
         }
         let limit = match &service.spec.task.restart {
@@ -371,12 +396,19 @@ fn has_failed(spec: &ServiceSpec, task: &Task) -> bool {
     }
 }
 
-/// Whether the swarm has given up a job's task before it ended, and will not replace it.
-fn is_lost_job(spec: &ServiceSpec, task: &Task) -> bool {
+/// Returns the tasks of a job's current run that the swarm has given up and will not replace, because their node is
+/// down or drained.
+pub fn lost_runs<'a>(service: &Service, tasks: &[&'a Task]) -> impl Iterator<Item = &'a Task> {
+    let spec = &service.spec;
     let policy = spec.task.restart.as_ref();
-    matches!(spec.mode, Some(ServiceMode::ReplicatedJob(_)))
-        && policy.is_some_and(|policy| policy.condition() == RestartCondition::None)
-        && task.desired_state == TaskState::Shutdown
-        && task.status.state != TaskState::Complete
-        && !has_failed(spec, task)
+    let applies = matches!(spec.mode, Some(ServiceMode::ReplicatedJob(_)))
+        && !spec.labels.contains_key(SCHEDULE_LABEL)
+        && policy.is_some_and(|policy| policy.condition() == RestartCondition::None);
+    tasks.iter().copied().filter(move |task| {
+        applies
+            && task.job_iteration == service.job_status.job_iteration
+            && task.desired_state == TaskState::Shutdown
+            && task.status.state != TaskState::Complete
+            && !has_failed(spec, task)
+    })
 }

@@ -36,6 +36,7 @@ pub async fn read() -> anyhow::Result<Vec<Node>> {
     let convert = |node: ApiNode| Node {
         id: node.id,
         spec: node.spec,
+        state: node.status.state.into(),
         address: node.status.addr,
         description: Some(NodeDescription {
             hostname: node.description.hostname,

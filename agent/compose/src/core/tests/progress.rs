@@ -150,18 +150,30 @@ fn an_unhealthy_version_may_keep_a_service_down_for_a_minute() {
 }
 
 #[test]
-fn a_job_that_loses_its_node_ends_the_deployment_unless_it_restarts() {
-    let lost = Task {
+fn a_job_that_loses_its_node_runs_again_once_it_has_stopped_but_only_once() {
+    let job = |restart| service(json!({"restart": restart, "deploy": {"mode": "replicated-job"}}));
+    let lost = |state| Task {
         desired_state: TaskState::Shutdown,
-        ..task(1, TaskState::Running)
+        node_id: "n1".into(),
+        ..task(1, state)
     };
-    for (restart, fails) in [("no", true), ("on-failure", false)] {
-        let job = service(json!({"restart": restart, "deploy": {"mode": "replicated-job"}}));
-        let mut progress = Progress::new(None, &[], true, TIMEOUT);
-        assert_eq!(
-            observe(&mut progress, &job, &lost, 0).is_err(),
-            fails,
-            "{restart}"
-        );
-    }
+    let is_due = |progress: &Progress, restart, state, live: &str| {
+        progress
+            .due_rerun(&job(restart), &[&lost(state)], &[live.into()].into())
+            .is_some()
+    };
+    let mut progress = Progress::new(None, &[], true, TIMEOUT);
+    observe(&mut progress, &job("no"), &lost(TaskState::Running), 0).unwrap();
+    assert!(is_due(&progress, "no", TaskState::Running, "n2"));
+    // A drained node first stops the task.
+    assert!(!is_due(&progress, "no", TaskState::Running, "n1"));
+    assert!(is_due(&progress, "no", TaskState::Shutdown, "n1"));
+    assert!(!is_due(&progress, "no", TaskState::Failed, "n2"));
+    // The swarm restarts this job.
+    assert!(!is_due(&progress, "on-failure", TaskState::Running, "n2"));
+
+    progress.note_rerun();
+    assert!(!is_due(&progress, "no", TaskState::Running, "n2"));
+    let failure = observe(&mut progress, &job("no"), &lost(TaskState::Running), 1).unwrap_err();
+    assert!(failure.reason.contains("twice") && failure.task.is_some());
 }
