@@ -196,6 +196,6 @@ mod tests {
             assert!(!losses.read(&complete[..length]).table, "{length}");
             assert!(!losses.read(&message(NEW_GENERATION, "")).table, "{length}");
         }
-        assert!(!RuleLossDetector::default().read(&[0; 64]));
+        assert!(!RuleLossDetector::default().read(&[0; 64]).table);
     }
 }
