@@ -186,12 +186,19 @@ impl Dialer {
     }
 
     /// Returns a dialer for a node's session. Its connections record the time of each read in `last_read`.
-    /// With `relay`, they pass through the manager at that address, and end at its leader.
     pub fn for_session(&self, last_read: &LastRead, relay: Option<&str>) -> Dialer {
         Dialer {
-            relay: relay.map(str::to_string),
+            kind: Kind::Session,
             last_read: Some(last_read.clone()),
-            ..self.with_kind(Kind::Session)
+            ..self.with_relay(relay)
+        }
+    }
+
+    /// With `relay`, connections pass through the manager at that address, and end at its leader.
+    pub fn with_relay(&self, relay: Option<&str>) -> Dialer {
+        Dialer {
+            relay: relay.map(str::to_string),
+            ..self.clone()
         }
     }
 

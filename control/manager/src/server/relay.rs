@@ -1,5 +1,5 @@
 //! Relays the connection of a node that reaches this manager but not the leader. `rpc/client.rs` decides when
-//! a node asks for that.
+//! a node asks for that, and `rpc/client/node_client.rs` does so for calls outside the session.
 //!
 //! ```text
 //! node ── TLS, RELAY_ALPN ──► manager ── TLS, RELAYED_ALPN ──► leader

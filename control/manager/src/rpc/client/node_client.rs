@@ -68,7 +68,8 @@ impl NodeClient {
 
     /// Calls the managers in random order until one handles the request. Skips a manager that is not the
     /// leader (`None`), is unreachable, or does not know this node yet. Any other failure ends the search,
-    /// because the call may have taken effect.
+    /// because the call may have taken effect. If a manager was unreachable, it may be the leader, so a
+    /// follower is then asked to relay the call.
     async fn call<Q: Clone, T, F>(
         &self,
         deadline: Duration,
@@ -81,12 +82,20 @@ impl NodeClient {
         let expires_at = Instant::now() + deadline;
         let mut last_error = NO_MANAGER.to_string();
         loop {
-            for address in self.credentials.shuffled_managers() {
+            let mut managers = self.credentials.shuffled_managers().into_iter();
+            let (mut follower, mut was_unreachable) = (None, false);
+            loop {
+                let (address, is_relay) = match (managers.next(), was_unreachable) {
+                    (Some(address), _) => (address, false),
+                    (None, true) if let Some(address) = follower.take() => (address, true),
+                    (None, _) => break,
+                };
                 let remaining = expires_at.saturating_duration_since(Instant::now());
                 if remaining.is_zero() {
                     return Err(ClientError::Unreachable { last: last_error });
                 }
-                let channel = match self.dialer.channel(&address, ANY_MANAGER) {
+                let dialer = self.dialer.with_relay(is_relay.then_some(&address));
+                let channel = match dialer.channel(&address, ANY_MANAGER) {
                     Ok(channel) => channel,
                     Err(error) => {
                         last_error = error.to_string();
@@ -96,11 +105,18 @@ impl NodeClient {
                 let attempt = call(channel, request_with_timeout(request.clone(), remaining));
                 match tokio::time::timeout(remaining, attempt).await {
                     Ok(Ok(Some(response))) => return Ok(response),
-                    Ok(Ok(None)) => last_error = format!("{address} does not lead"),
+                    // The errors of the direct calls say more.
+                    Ok(Ok(None)) if is_relay => {}
+                    Ok(Err(status)) if is_relay && status.code() == Code::Unavailable => {}
+                    Ok(Ok(None)) => {
+                        last_error = format!("{address} does not lead");
+                        follower = Some(address);
+                    }
                     Ok(Err(status))
                         if matches!(status.code(), Code::Unavailable | Code::PermissionDenied) =>
                     {
                         last_error = format!("{address}: {}", describe_status(&status));
+                        was_unreachable = true;
                     }
                     Ok(Err(status)) if Instant::now() < expires_at => {
                         last_error = format!("{address}: {}", describe_status(&status));

@@ -10,6 +10,7 @@ use tokio::time::sleep_until;
 
 use super::*;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust};
+use crate::rpc::client::NodeClient;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -304,6 +305,19 @@ async fn a_node_that_cannot_reach_the_leader_connects_through_a_follower() {
     let dispatcher = &one.running.leader_runner.dispatcher;
     let clone = dispatcher.check_source(&identity.node_id, Some([10, 0, 0, 1].into()));
     assert!(clone.unwrap_err().to_string().contains("at 127.0.0.1,"));
+    stop_all([one, two, three]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn a_node_that_cannot_reach_the_leader_leaves_through_a_follower() {
+    let [one, two, three] = three_managers().await;
+    let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+    let identity = joined.unwrap().identity;
+    let managers = vec![free_address().to_string(), two.listen.to_string()];
+    let client = NodeClient::new(credentials(&identity, managers));
+    client.leave().await.unwrap();
+    let state = one.running.manager.state().borrow().clone();
+    assert_eq!(state.nodes[&identity.node_id].state(), NodeState::Down);
     stop_all([one, two, three]).await;
 }
 
