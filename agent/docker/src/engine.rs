@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bollard::errors::Error as BollardError;
 use bollard::{API_DEFAULT_VERSION, Docker};
+use parking_lot::Mutex;
 use skep_host::error_format::redact_passwords;
 use tokio::sync::watch;
 
@@ -36,8 +37,10 @@ pub use info::EngineInfo;
 
 /// The name of Skep's network driver, and of the driver's socket.
 pub const DRIVER: &str = "skep";
-/// Timeout of read-only calls.
+/// Timeout of read-only calls. It doubles after each timeout, so that a retry succeeds if the Engine is only
+/// slow. It shrinks again when the Engine lists the tasks' containers quickly.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_READ_TIMEOUT: Duration = Duration::from_secs(40);
 /// Timeout of calls such as create and start, which involve the network driver and the disk.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of calls that reach volume plugins. The Engine retries each plugin that does not respond for 15 s
@@ -85,6 +88,8 @@ impl EngineError {
 pub struct Engine {
     socket: PathBuf,
     api_minor: Arc<AtomicUsize>,
+    /// See [`READ_TIMEOUT`].
+    read_timeout: Arc<Mutex<Duration>>,
     remap: watch::Sender<UsernsRemap>,
     /// The Engine's data root, as of the last [`Engine::info`].
     data_root: watch::Sender<Option<PathBuf>>,
@@ -95,6 +100,7 @@ impl Engine {
         Engine {
             socket,
             api_minor: Arc::new(AtomicUsize::new(MIN_API_MINOR)),
+            read_timeout: Arc::new(Mutex::new(READ_TIMEOUT)),
             remap: watch::Sender::default(),
             data_root: watch::Sender::default(),
         }
@@ -127,19 +133,35 @@ impl Engine {
             .map_err(|source| engine_error(operation, object, source))
     }
 
+    /// Awaits a read-only call.
+    async fn read<T>(
+        &self,
+        operation: &'static str,
+        object: &str,
+        call: impl Future<Output = Result<T, BollardError>>,
+    ) -> Result<T, EngineError> {
+        let timeout = *self.read_timeout.lock();
+        let result = with_timeout(operation, object, timeout, call).await;
+        if let Err(EngineError::Timeout { .. }) = result {
+            self.adapt_read_timeout(timeout);
+        }
+        result
+    }
+
+    /// Gives the next read-only calls twice the time that a call has taken.
+    fn adapt_read_timeout(&self, took: Duration) {
+        *self.read_timeout.lock() = (took * 2).clamp(READ_TIMEOUT, MAX_READ_TIMEOUT);
+    }
+
     /// Reads the Engine's API version. Call it whenever the Engine may have been replaced.
     ///
     /// # Errors
     /// Returns an [`EngineError`] if the call fails. The version is then unchanged.
     pub async fn negotiate(&self) -> Result<(), EngineError> {
         let docker = self.client("query the version of", "the Docker Engine")?;
-        let version = with_timeout(
-            "query the version of",
-            "the Docker Engine",
-            READ_TIMEOUT,
-            docker.version(),
-        )
-        .await?;
+        let version = self
+            .read("query the version of", "the Docker Engine", docker.version())
+            .await?;
         let newest = version
             .api_version
             .as_deref()

@@ -61,6 +61,10 @@ impl From<EngineError> for NetworkError {
 impl NetworkError {
     /// Whether the error is temporary, so that a later retry can succeed.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::LocalNetwork(LocalNetworkError::RemovalPending { .. }))
+        use LocalNetworkError::{Engine, RemovalPending};
+        matches!(
+            self,
+            Self::LocalNetwork(RemovalPending { .. } | Engine(EngineError::Timeout { .. }))
+        )
     }
 }

@@ -25,6 +25,20 @@ const MAX_REASONS: usize = 3;
 /// Interval between scans for unneeded images.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
+#[derive(Debug)]
+pub struct FetchError {
+    pub message: String,
+    /// Whether a node that has the image is up, and only the connection to it has failed or timed out.
+    pub is_transient: bool,
+}
+
+fn permanent(message: String) -> FetchError {
+    FetchError {
+        message,
+        is_transient: false,
+    }
+}
+
 pub struct ImageFetcher {
     store: ImageStore,
     client: Arc<NodeClient>,
@@ -60,23 +74,51 @@ impl ImageFetcher {
         sources.into_iter().cloned().collect()
     }
 
-    async fn fetch_from(&self, source: &PeerAssignment, image: &LocalImage) -> Result<(), String> {
+    /// Makes sure that the Engine has the image.
+    pub async fn try_fetch(&self, tag: &str, image: &LocalImage) -> Result<(), FetchError> {
+        let _transfer = self.transfer.lock().await;
+        let adopted = self.store.adopt(&image.reference, tag).await;
+        if adopted.map_err(|error| permanent(format!("{FETCH_FAILED} {tag}: {error}")))? {
+            return Ok(());
+        }
+        let mut reasons = Vec::new();
+        let mut is_transient = false;
+        for source in self.sources(image) {
+            let Err(error) = self.fetch_from(&source, image).await else {
+                return Ok(());
+            };
+            is_transient |= error.is_transient;
+            reasons.push(format!("from {}: {}", source.hostname, error.message));
+        }
+        reasons.truncate(MAX_REASONS);
+        if reasons.is_empty() {
+            return Err(permanent(format!("{FETCH_FAILED} {tag}: no other node has it")));
+        }
+        let message = format!("{FETCH_FAILED} {tag} {}", reasons.join("; "));
+        Err(FetchError {
+            message,
+            is_transient,
+        })
+    }
+
+    async fn fetch_from(&self, source: &PeerAssignment, image: &LocalImage) -> Result<(), FetchError> {
         let reference = image.reference.as_str();
         if !source.ready {
-            return Err("the node is down".to_string());
+            return Err(permanent("the node is down".to_string()));
         }
         let stream = match self.client.open_image_relay(reference, source).await {
             Ok(stream) => stream,
             Err(ClientError::Unreachable { last }) => {
-                return Err(format!("no connection through manager {last}"));
+                return Err(FetchError {
+                    message: format!("no connection through manager {last}"),
+                    is_transient: image.nodes.contains(&source.node_id),
+                });
             }
-            Err(error) => return Err(chain(&error)),
+            Err(error) => return Err(permanent(chain(&error))),
         };
         tracing::info!(reference, source = source.hostname, "fetching an image");
-        self.store
-            .fetch(stream, image)
-            .await
-            .map_err(|error| error.message)
+        let fetched = self.store.fetch(stream, image).await;
+        fetched.map_err(|error| permanent(error.message))
     }
 
     /// Removes the images that the managers no longer assign to this node. Never returns.
@@ -105,23 +147,7 @@ impl ImageFetcher {
 #[async_trait]
 impl FetchImage for ImageFetcher {
     async fn fetch(&self, tag: &str, image: &LocalImage) -> Result<(), String> {
-        let _transfer = self.transfer.lock().await;
-        let adopted = self.store.adopt(&image.reference, tag).await;
-        if adopted.map_err(|error| format!("{FETCH_FAILED} {tag}: {error}"))? {
-            return Ok(());
-        }
-        let mut reasons = Vec::new();
-        for source in self.sources(image) {
-            match self.fetch_from(&source, image).await {
-                Ok(()) => return Ok(()),
-                Err(reason) => reasons.push(format!("from {}: {reason}", source.hostname)),
-            }
-        }
-        reasons.truncate(MAX_REASONS);
-        if reasons.is_empty() {
-            return Err(format!("{FETCH_FAILED} {tag}: no other node has it"));
-        }
-        Err(format!("{FETCH_FAILED} {tag} {}", reasons.join("; ")))
+        self.try_fetch(tag, image).await.map_err(|error| error.message)
     }
 }
 

@@ -12,12 +12,10 @@ use bollard::query_parameters::{
 };
 use skep_host::error_format::chain;
 use skep_model::NetworkAttachment;
+use tokio::time::Instant;
 
 use super::create::{self, CreateParams, label};
-use super::{
-    Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found,
-    with_timeout,
-};
+use super::{Engine, EngineError, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found, with_timeout};
 use crate::core::container::Container;
 
 impl Engine {
@@ -79,18 +77,20 @@ impl Engine {
             options = options.filters(&HashMap::from([(key, vec![value])]));
         }
         let call = docker.list_containers(Some(options.build()));
-        with_timeout("list", "containers", READ_TIMEOUT, call).await
+        self.read("list", "containers", call).await
     }
 
     pub async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, EngineError> {
         let docker = self.client("inspect", id)?;
-        with_timeout("inspect", id, READ_TIMEOUT, docker.inspect_container(id, None)).await
+        self.read("inspect", id, docker.inspect_container(id, None)).await
     }
 
     /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries
     /// have no process id.
     pub async fn list_task_containers(&self) -> Result<Vec<Container>, EngineError> {
+        let start = Instant::now();
         let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
+        self.adapt_read_timeout(start.elapsed());
         Ok(rows
             .into_iter()
             .filter_map(container_state::from_summary)

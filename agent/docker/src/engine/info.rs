@@ -9,7 +9,7 @@ use bollard::models::{GenericResourcesInner, LocalNodeState, PluginsInfo};
 use bollard::query_parameters::{ListServicesOptions, ListVolumesOptionsBuilder};
 use skep_model::{GenericResource, NodeDescription, Platform};
 
-use super::{DRIVER, Engine, EngineError, PLUGIN_TIMEOUT, READ_TIMEOUT, with_timeout};
+use super::{DRIVER, Engine, EngineError, PLUGIN_TIMEOUT, with_timeout};
 use crate::core::engine_version;
 use crate::core::userns_remap::UsernsRemap;
 
@@ -32,7 +32,7 @@ pub struct EngineInfo {
 impl Engine {
     pub async fn info(&self) -> Result<EngineInfo, EngineError> {
         let docker = self.client("query", "the Docker Engine")?;
-        let info = with_timeout("query", "the Docker Engine", READ_TIMEOUT, docker.info()).await?;
+        let info = self.read("query", "the Docker Engine", docker.info()).await?;
         let state = info.swarm.as_ref().and_then(|s| s.local_node_state);
         let inactive = matches!(
             state,
@@ -108,9 +108,7 @@ impl Engine {
     pub async fn swarm_services(&self) -> Result<Vec<(String, String)>, EngineError> {
         let docker = self.client("list", "services")?;
         let call = docker.list_services(None::<ListServicesOptions>);
-        let services = with_timeout("list", "services", READ_TIMEOUT, call)
-            .await?
-            .into_iter();
+        let services = self.read("list", "services", call).await?.into_iter();
         Ok(services
             .filter_map(|service| Some((service.spec?.name?, service.id?)))
             .collect())

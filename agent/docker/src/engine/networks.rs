@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use serde_json::json;
 use skep_model::{MTU_OPTION, NetworkAssignment, NetworkId};
 
-use super::{DRIVER, Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, ignore_not_found, with_timeout};
+use super::{DRIVER, Engine, EngineError, WRITE_TIMEOUT, ignore_not_found, with_timeout};
 use crate::core::driver_protocol::{self, NETWORK_ID_OPTION, VNI_OPTION};
 
 /// Label of an overlay's local network. Its value is the overlay's id. The API hides networks that have it.
@@ -66,7 +66,7 @@ impl Engine {
             let filters = HashMap::from([("label", vec![label])]);
             ListNetworksOptionsBuilder::new().filters(&filters).build()
         });
-        with_timeout("list", "networks", READ_TIMEOUT, docker.list_networks(options)).await
+        self.read("list", "networks", docker.list_networks(options)).await
     }
 
     /// The node's IPv4 address on Docker's default bridge; `None` if there is no such bridge.

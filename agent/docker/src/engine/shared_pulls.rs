@@ -13,8 +13,10 @@ use tokio::time::Instant;
 
 use super::{Engine, EngineError};
 
-/// Idle timeout of a pull that the task needs in order to run.
+/// Idle timeout of a pull that the task needs in order to run. It doubles with each retry, because a pull
+/// that works can be silent for long: the Engine downloads only three layers at a time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Idle timeout of a pull that only checks for a newer image. An unreachable registry must not delay a
 /// restart.
 const REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +35,8 @@ pub struct Pulls {
     refresh_backoff: Duration,
     in_flight: Mutex<HashMap<Key, WeakShared<Pull>>>,
     timed_out: Arc<Mutex<HashMap<String, Instant>>>,
+    /// The idle timeout of the next pull that a task needs.
+    idle_timeout: Arc<Mutex<Duration>>,
 }
 
 impl Default for Pulls {
@@ -42,6 +46,7 @@ impl Default for Pulls {
             refresh_backoff: REFRESH_BACKOFF,
             in_flight: Mutex::default(),
             timed_out: Arc::default(),
+            idle_timeout: Arc::new(Mutex::new(IDLE_TIMEOUT)),
         }
     }
 }
@@ -85,10 +90,11 @@ impl Pulls {
 
     fn start(&self, engine: Engine, (image, auth, present): Key) -> Pull {
         let timed_out = self.timed_out.clone();
+        let next_timeout = self.idle_timeout.clone();
         let idle_timeout = if present {
             self.refresh_idle_timeout
         } else {
-            IDLE_TIMEOUT
+            *next_timeout.lock()
         };
         async move {
             tracing::info!(%image, present, "pull");
@@ -96,8 +102,15 @@ impl Pulls {
             if let Err(error) = &pulled {
                 tracing::warn!(%image, present, error = %chain(error), "pull");
             }
-            if let Err(EngineError::Timeout { .. }) = pulled {
+            let has_timed_out = matches!(pulled, Err(EngineError::Timeout { .. }));
+            if has_timed_out {
                 timed_out.lock().insert(image, Instant::now());
+            }
+            if !present {
+                *next_timeout.lock() = match has_timed_out {
+                    true => MAX_IDLE_TIMEOUT.min(idle_timeout * 2),
+                    false => IDLE_TIMEOUT,
+                };
             }
             pulled.map_err(Arc::new)
         }

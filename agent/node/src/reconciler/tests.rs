@@ -241,6 +241,26 @@ async fn a_timeout_of_the_network_driver_fails_no_task() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unfinished_create_or_network_start_fails_no_task() {
+    for fault in [Fault::IsBeingCreated, Fault::NetworkIsStarting] {
+        let node = Node::start(&[]);
+        node.assign("slow", Assigned, Some(fault));
+        sleep(SEVERAL_LIST_INTERVALS).await;
+        assert_ne!(node.channels.statuses.borrow()["slow"].err, "", "{fault:?}");
+        node.engine.script().faults.clear();
+        node.reaches("slow", Running, SEVERAL_LIST_INTERVALS).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_takes_long_for_each_call_still_starts_tasks() {
+    let node = Node::start(&[]);
+    node.engine.script().delay = Duration::from_secs(11);
+    node.assign("slow", Assigned, None);
+    node.reaches("slow", Running, Duration::from_secs(300)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn engine_outage_is_a_node_problem_and_fails_no_task() {
     let node = Node::start(&[("stays", None)]);
     sleep(SEVERAL_LIST_INTERVALS).await;

@@ -229,9 +229,9 @@ async fn wait_for_tunnel(plane: &DataPlaneHandle) -> Result<(), DriverError> {
         Ok(Ok(tunnel)) => Err(DriverError::NotApplied(
             tunnel.problem.clone().unwrap_or_default(),
         )),
-        _ => Err(DriverError::NotApplied(
-            "its network is encrypted, and this node's WireGuard does not come up".to_string(),
-        )),
+        _ => Err(DriverError::NotApplied(format!(
+            "its network is encrypted, and the start of this node's WireGuard {TIMED_OUT}"
+        ))),
     }
 }
 

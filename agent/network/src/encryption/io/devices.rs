@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::FileError;
+use skep_docker::core::autostart::TIMED_OUT;
 use skep_process::logging;
 use skep_wireguard::device::{Change, DeviceStatus};
 use skep_wireguard::{control_socket, kernel, tun};
@@ -25,8 +26,8 @@ use crate::io::namespace::Namespace;
 use crate::links::io::netlink::{LinkError, Links};
 
 /// The timeout for creating a device. It covers two waits: until the device's name is free, and until the
-/// device first responds.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// device first responds. A starved node needs many seconds to start a process.
+const START_TIMEOUT: Duration = UNRESPONSIVE_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A `skep tunnel` process that does not respond for this long is replaced.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,6 +38,8 @@ pub enum TunnelError {
     Tun(#[source] io::Error),
     #[error("start skep tunnel: {0}")]
     Start(#[source] io::Error),
+    #[error("the start of skep tunnel {TIMED_OUT}: {0}")]
+    StartTimedOut(#[source] io::Error),
     #[error("query skep tunnel: {0}")]
     Control(#[source] io::Error),
     #[error("the kernel's WireGuard: {0}")]
@@ -277,7 +280,7 @@ async fn start_process(
     loop {
         match control_socket::get(&socket).await {
             Ok(status) => return Ok(status),
-            Err(error) if Instant::now() > deadline => return Err(TunnelError::Control(error)),
+            Err(error) if Instant::now() > deadline => return Err(TunnelError::StartTimedOut(error)),
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     }

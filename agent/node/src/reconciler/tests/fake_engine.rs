@@ -19,7 +19,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
-use skep_docker::core::autostart::{NOT_APPLIED, TIMED_OUT};
+use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP, TIMED_OUT};
 use skep_docker::engine::create::label;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
@@ -46,6 +46,10 @@ pub enum Fault {
     AddressIsTaken,
     /// The network driver gives up waiting for the container's rules.
     RulesTimeOut,
+    /// The network driver gives up waiting for the start of the node's network.
+    NetworkIsStarting,
+    /// An earlier create of the task has reserved the name, and has not ended.
+    IsBeingCreated,
     /// An earlier create of the task ends just before this create, without an event.
     WasCreatedBefore,
     /// The container of another task has the name.
@@ -73,6 +77,8 @@ pub struct Script {
     pub followers: Vec<mpsc::UnboundedSender<Value>>,
     /// The process id of every container.
     pub pid: Option<u32>,
+    /// Each response takes this long.
+    pub delay: Duration,
     /// All calls fail.
     pub is_down: bool,
     /// The release that `/info` reports.
@@ -135,6 +141,10 @@ impl ScriptedEngine {
         self.script().calls.push(call.clone());
         self.script().queries.insert(call.clone(), query);
         self.wait_while(|script| script.held.contains(&call)).await;
+        let delay = self.script().delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
         let response = self.script().respond(&words, &body);
         self.wait_while(|script| script.late.contains(&call)).await;
         match response {
@@ -187,7 +197,7 @@ impl Script {
             Some(Fault::WasCreatedBefore) => {
                 self.states.insert(id.to_string(), "created");
             }
-            Some(Fault::NameIsTaken) => {}
+            Some(Fault::NameIsTaken | Fault::IsBeingCreated) => {}
             _ => {
                 self.set(id, "created", "create");
                 return reply(201, json!({"Id": id, "Warnings": []}));
@@ -221,6 +231,9 @@ impl Script {
             (["start"], Some(Fault::RulesTimeOut)) => {
                 let message = format!("{NOT_APPLIED}: nft {TIMED_OUT}");
                 return Some(reply(500, json!({"message": message})));
+            }
+            (["start"], Some(Fault::NetworkIsStarting)) => {
+                return Some(reply(500, json!({"message": format!("remote: {NOT_UP}")})));
             }
             ([], Some(Fault::RemoveFails)) => {
                 return Some(reply(500, json!({"message": "device or resource busy"})));

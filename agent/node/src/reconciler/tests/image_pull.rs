@@ -1,5 +1,7 @@
 //! Tests what becomes of a task whose image pull fails or hangs.
 
+use skep_model::PeerAssignment;
+
 use super::fake_engine::MISSING_IMAGE;
 use super::*;
 
@@ -32,7 +34,7 @@ async fn only_a_tag_is_pulled_again_and_a_refusal_leaves_the_local_image_in_use(
 }
 
 #[tokio::test(start_paused = true)]
-async fn pull_timeout_is_shorter_for_local_image() {
+async fn a_silent_pull_is_skipped_for_a_local_image_and_otherwise_retried_for_longer() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(PULL.into());
     assign_image(&node, "has", "local");
@@ -40,11 +42,12 @@ async fn pull_timeout_is_shorter_for_local_image() {
     sleep(SEVERAL_LIST_INTERVALS).await;
     node.reaches("has", Running, SETTLE_TIME).await;
     node.reaches("lacks", TaskState::Preparing, SETTLE_TIME).await;
-    let status = node
-        .reaches("lacks", TaskState::Rejected, SEVERAL_LIST_INTERVALS)
-        .await;
-    let reason = "No such image: missing:latest (the pull made no progress for 60 s)";
-    assert_eq!(status.err, reason);
+    sleep(SEVERAL_LIST_INTERVALS * 4).await;
+    let status = node.reaches("lacks", TaskState::Preparing, SETTLE_TIME).await;
+    assert_eq!(
+        status.err,
+        "the pull of missing:latest made no progress for 120 s"
+    );
     assert_eq!(node.engine.count(CREATE), 1);
 }
 
@@ -74,4 +77,28 @@ async fn hung_pulls_do_not_delay_task_with_local_image() {
     node.assign("new", Assigned, None);
     node.reaches("new", Running, SHORT_TIMEOUT).await;
     assert_eq!(node.engine.count(PULL), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_waits_for_a_local_image_until_the_node_that_has_it_is_down() {
+    let node = Node::start(&[]);
+    let mut peer = PeerAssignment {
+        node_id: "source".into(),
+        ready: true,
+        ..PeerAssignment::default()
+    };
+    node.change(|items| items.put(peer.clone()));
+    assign_image(&node, "web", MISSING_IMAGE);
+    node.edit("web", |task| {
+        let local = task.spec.container.local_image.get_or_insert_default();
+        local.reference = MISSING_IMAGE.to_string();
+        local.nodes = vec!["source".into()];
+    });
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    let status = node.reaches("web", TaskState::Preparing, SETTLE_TIME).await;
+    assert!(status.err.contains("no connection"), "{status:?}");
+    peer.ready = false;
+    node.change(|items| items.put(peer));
+    node.reaches("web", TaskState::Rejected, SEVERAL_LIST_INTERVALS)
+        .await;
 }

@@ -88,7 +88,9 @@ impl Worker {
     ) -> Result<String, Outcome> {
         match self.engine.container(&task.name(&desired.node_id)).await {
             Ok(Some(container)) if container.task_id == task.id => Ok(container.id),
-            Ok(_) => Err(rejected(error.to_string())),
+            Ok(Some(_)) => Err(rejected(error.to_string())),
+            // The Engine reserves the name first, and may still be carrying out a create that has timed out.
+            Ok(None) => Err(retry(&error)),
             Err(second) => Err(retry(&second)),
         }
     }

@@ -4,9 +4,8 @@
 use skep_docker::engine::{EngineError, builtin_images, image_pull};
 use skep_host::error_format::chain;
 use skep_model::{NodeId, TaskAssignment};
-use skep_volume::FetchImage;
 
-use super::{Outcome, Worker, reject_or_retry, rejected};
+use super::{Outcome, Worker, reject_or_retry, rejected, retry};
 
 impl Worker {
     /// Pulls the task's image. A failed pull is an error only if the node has no copy of the image. The pull
@@ -23,7 +22,12 @@ impl Worker {
         }
         if let Some(local) = &spec.local_image {
             return tokio::select! {
-                fetched = self.images.fetch(&spec.image, local) => fetched.map_err(rejected),
+                fetched = self.images.try_fetch(&spec.image, local) => fetched.map_err(|error| {
+                    match error.is_transient {
+                        true => Outcome::Retry { reason: error.message },
+                        false => rejected(error.message),
+                    }
+                }),
                 () = self.wait_until_cancelled(&task.id) => Err(Outcome::Inspect(task.name(&self.node_id()))),
             };
         }
@@ -35,15 +39,17 @@ impl Worker {
             pulled = self.pulls.pull(&self.engine, &spec.image, auth, present) => pulled,
             () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
         };
-        let reason = match pulled.as_ref().map_err(AsRef::as_ref) {
-            Err(EngineError::Refused { message, .. }) if !present => message.clone(),
-            Err(EngineError::Timeout { seconds, .. }) if !present => {
-                format!("the pull made no progress for {seconds} s")
-            }
-            _ => return Ok(()),
-        };
         let name = image_pull::with_tag(&spec.image);
-        Err(rejected(format!("No such image: {name} ({reason})")))
+        match pulled.as_ref().map_err(AsRef::as_ref) {
+            Err(EngineError::Refused { message, .. }) if !present => {
+                Err(rejected(format!("No such image: {name} ({message})")))
+            }
+            Err(EngineError::Timeout { seconds, .. }) if !present => Err(Outcome::Retry {
+                reason: format!("the pull of {name} made no progress for {seconds} s"),
+            }),
+            Err(error) if !present => Err(retry(error)),
+            _ => Ok(()),
+        }
     }
 
     fn node_id(&self) -> NodeId {

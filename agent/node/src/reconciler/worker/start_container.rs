@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use skep_docker::core::autostart::{NOT_APPLIED, TIMED_OUT};
+use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP, TIMED_OUT};
 use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
 use skep_model::{Protocol, TaskAssignment, TaskId, TaskState};
@@ -64,6 +64,9 @@ impl Worker {
             // The Engine also responds with 404 if one of the container's networks is gone.
             Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
                 Outcome::Inspect(container_id)
+            }
+            Err(EngineError::Refused { message, .. }) if message.contains(NOT_UP) => {
+                self.network_unavailable()
             }
             Err(EngineError::Refused { message, .. }) if is_transient(&message) => {
                 Outcome::Retry { reason: message }
