@@ -8,8 +8,8 @@
 //! which is taken from the event itself.
 //!
 //! If a call about one container fails or hangs, only that container's task is affected. The Engine counts as
-//! lost only when its container list or its event stream fails. `reconciler/supervisor.rs` then watches the
-//! containers' processes.
+//! lost only when its container list, its event stream or the query of its version fails.
+//! `reconciler/supervisor.rs` then watches the containers' processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,6 +34,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
+use crate::core::engine_outage::EXIT_CHECK_INTERVAL;
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 use crate::core::self_report::Component;
 use crate::core::stale_files::stale_tasks;
@@ -176,7 +177,6 @@ impl Reconciler {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
-                    self.supervisor.engine_returned();
                     let problem = self.engine_defect();
                     self.worker.channels.reporter.update(|self_report| {
                         self_report.set_problems(Component::Engine, problem);
@@ -213,6 +213,7 @@ impl Reconciler {
             Ok::<_, EngineError>((events, worker.engine.list_task_containers().await?))
         };
         let (events, rows) = self.supervisor.during(&mut self.observed, attach).await?;
+        self.supervisor.engine_returned(&mut self.observed);
         let exited = rows
             .iter()
             .filter(|row| matches!(row.phase, Phase::Exited { .. }));
@@ -235,6 +236,7 @@ impl Reconciler {
     async fn run_connected(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
         relist.tick().await;
+        let mut exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
         let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
         loop {
             let plan = self.step();
@@ -262,10 +264,12 @@ impl Reconciler {
                 }
                 event = events.recv() => self.handle_events(event, &mut events),
                 () = sleep_until(wake.unwrap_or(self.started)), if wake.is_some() => Ok(()),
-                _ = relist.tick() => {
-                    self.needs_network_cleanup = true;
-                    self.list_containers().await
+                () = sleep_until(exit_check_at) => {
+                    self.supervisor.check_exits(&mut self.observed);
+                    exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
+                    Ok(())
                 }
+                _ = relist.tick() => self.relist().await,
             };
             if let Err(error) = result {
                 return error;

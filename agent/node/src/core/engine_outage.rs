@@ -18,6 +18,8 @@ pub const RESTART_GRACE: Duration = Duration::from_secs(15);
 pub const TAKEOVER_AFTER: Duration = Duration::from_secs(20);
 /// After this time, the managers move the node's tasks, and the node no longer waits for exit codes.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(60);
+/// How often the node looks for exits that a responding Engine has missed.
+pub const EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 pub struct Outage {
     pub duration: Duration,
@@ -36,6 +38,37 @@ pub fn reports(
 ) -> Vec<(TaskId, TaskStatus)> {
     let report = |task: &TaskAssignment| Some((task.id.clone(), next_status(task, observed, outage, wall)?));
     desired.assignments.tasks.values().filter_map(report).collect()
+}
+
+/// Returns the new status of a task whose process ended at least `age` ago, while the Engine responds but
+/// still shows the container as running. That happens if containerd or the container's shim hangs.
+pub fn report_missed_exit(
+    desired: &DesiredState,
+    observed: &Observed,
+    container: &Container,
+    age: Duration,
+    wall: Timestamp,
+) -> Option<(TaskId, TaskStatus)> {
+    let task = desired.task(&container.task_id)?;
+    // A slow Engine must not turn a task that has completed into one that has failed.
+    let wait = if needs_exit_code(task) {
+        TAKEOVER_AFTER
+    } else {
+        EXIT_CHECK_INTERVAL
+    };
+    let outage = Outage {
+        duration: age,
+        has_listed: false,
+        ended: [container.id.clone()].into(),
+    };
+    let status = next_status(task, observed, &outage, wall).filter(|_| age >= wait)?;
+    Some((task.id.clone(), status))
+}
+
+fn needs_exit_code(task: &TaskAssignment) -> bool {
+    let policy = task.spec.restart.as_ref();
+    task.desired_state == TaskState::Complete
+        || policy.is_some_and(|policy| policy.condition() != RestartCondition::Any)
 }
 
 fn next_status(
@@ -66,16 +99,13 @@ fn next_status(
         return None;
     }
     let is_job = task.desired_state == TaskState::Complete;
-    let policy = task.spec.restart.as_ref();
-    let needs_exit_code = is_job || policy.is_some_and(|policy| policy.condition() != RestartCondition::Any);
     let ended = |state| status(state, "started", PROCESS_ENDED.to_string(), container, wall);
-    if outage.duration
-        >= if needs_exit_code {
-            REPLACE_AFTER
-        } else {
-            TAKEOVER_AFTER
-        }
-    {
+    let wait = if needs_exit_code(task) {
+        REPLACE_AFTER
+    } else {
+        TAKEOVER_AFTER
+    };
+    if outage.duration >= wait {
         return Some(ended(TaskState::Failed));
     }
     // An unhealthy task gets no traffic. It also counts as failed, which a job may not have.

@@ -6,12 +6,27 @@ use std::{fs, io};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+use skep_common::{FileError, disk};
+use skep_docker::core::container::{Container, Health, Phase};
+use skep_docker::task_files::TaskFiles;
+
+/// The name of a [`Record`] in its task's directory.
+const RECORD_FILE: &str = "process.json";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
     pid: i32,
     /// In clock ticks since the boot. It tells this process from a later one with the same id.
     started_at: u64,
+}
+
+/// What a later agent needs to watch and stop a task's process without the Engine.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    container_id: String,
+    pid: i32,
+    stop_signal: String,
 }
 
 /// Some fields of `/proc/PID/stat`, see proc_pid_stat(5).
@@ -30,6 +45,12 @@ impl Process {
         groups
             .contains(container_id)
             .then_some(Process { pid, started_at })
+    }
+
+    /// Like [`Self::find`], for a process that was found earlier. If it is gone, the result has ended.
+    fn find_again(container_id: &str, pid: i32) -> Process {
+        let started_at = u64::MAX;
+        Process::find(container_id, pid.into()).unwrap_or(Process { pid, started_at })
     }
 
     pub fn pid(self) -> i64 {
@@ -54,6 +75,42 @@ impl Process {
             sent => sent,
         }
     }
+}
+
+/// Stores the container's process among the files of its task. Blocks on the disk.
+pub fn save(files: &TaskFiles, container: &Container, process: Process) -> io::Result<()> {
+    let record = Record {
+        container_id: container.id.clone(),
+        pid: process.pid,
+        stop_signal: container.stop_signal.clone(),
+    };
+    let directory = files.directory(&container.task_id);
+    fs::create_dir_all(&directory)?;
+    disk::replace_unsynced(&directory.join(RECORD_FILE), &serde_json::to_vec(&record)?)
+}
+
+/// Returns what [`save`] has stored. The containers have only their ids, process id and stop signal. A task
+/// whose record is missing or damaged is left out. Blocks on the disk.
+pub fn load(files: &TaskFiles) -> Result<Vec<(Container, Process)>, FileError> {
+    let load_task = |task_id| {
+        let bytes = disk::read(&files.directory(&task_id).join(RECORD_FILE)).ok()?;
+        let record: Record = serde_json::from_slice(&bytes).ok()?;
+        let process = Process::find_again(&record.container_id, record.pid);
+        let container = Container {
+            id: record.container_id,
+            task_id,
+            phase: Phase::Running { pid: process.pid() },
+            is_paused: false,
+            health: Health::Unchecked,
+            health_output: String::new(),
+            is_data_non_local: false,
+            dynamic_ports: Vec::new(),
+            stop_signal: record.stop_signal,
+            writer: None,
+        };
+        Some((container, process))
+    };
+    Ok(files.task_ids()?.into_iter().filter_map(load_task).collect())
 }
 
 /// Parses a stop signal in Docker's notation, such as `SIGQUIT`, `quit` or `3`. Returns SIGTERM for an empty

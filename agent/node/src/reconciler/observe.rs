@@ -14,6 +14,17 @@ use super::inspections::Inspection;
 use crate::core::container_list::{needs_inspection, without_inspection};
 
 impl Reconciler {
+    pub(super) async fn relist(&mut self) -> Result<(), EngineError> {
+        self.needs_network_cleanup = true;
+        // The Engine lists containers even if containerd hangs. The query of its version needs containerd, but
+        // starts several programs, so it runs only while something is stuck.
+        if self.supervisor.has_missed_exits() || !self.observed.retry_at.is_empty() {
+            let query = self.worker.engine.negotiate();
+            self.supervisor.during(&mut self.observed, query).await?;
+        }
+        self.list_containers().await
+    }
+
     pub(super) async fn list_containers(&mut self) -> Result<(), EngineError> {
         let list = self.worker.engine.list_task_containers();
         let rows = self.supervisor.during(&mut self.observed, list).await?;

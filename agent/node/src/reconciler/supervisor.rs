@@ -1,21 +1,27 @@
-//! Looks after the containers' processes while the reconciler waits for the Engine. `core/engine_outage.rs`
-//! has the rules.
+//! Looks after the containers' processes while the reconciler waits for the Engine, and finds the exits that
+//! the Engine misses. `core/engine_outage.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::blocking::blocking;
 use skep_docker::core::container::{Container, Phase};
+use skep_host::error_format::chain;
 use skep_manager::Clock;
+use skep_model::{TaskId, TaskStatus};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::worker::Worker;
-use crate::core::engine_outage::{Outage, REPLACE_AFTER, RESTART_GRACE, reports, to_stop};
+use crate::core::engine_outage::{
+    Outage, REPLACE_AFTER, RESTART_GRACE, report_missed_exit, reports, to_stop,
+};
 use crate::core::plan::Observed;
 use crate::core::self_report::Component;
-use crate::io::container_process::Process;
+use crate::io::container_process::{self, Process};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const NO_RESPONSE: &str = "the Docker Engine of this node does not respond: see systemctl status docker";
@@ -25,8 +31,13 @@ pub struct Supervisor {
     /// Since when the Engine is lost. `None` while it responds.
     lost_at: Option<Instant>,
     has_listed: bool,
+    /// Whether the processes that an earlier agent has stored were read.
+    has_loaded: bool,
     /// The main processes of the running containers, by container id.
     processes: BTreeMap<String, Process>,
+    /// Since when each process is known to have ended although the Engine shows it as running, by container
+    /// id.
+    missed_exits: BTreeMap<String, Instant>,
     /// The stops that bypass the Engine, by container id.
     stops: BTreeMap<String, AbortOnDropHandle<()>>,
 }
@@ -37,7 +48,9 @@ impl Supervisor {
             worker,
             lost_at: Some(Instant::now()),
             has_listed: false,
+            has_loaded: false,
             processes: BTreeMap::new(),
+            missed_exits: BTreeMap::new(),
             stops: BTreeMap::new(),
         }
     }
@@ -46,8 +59,14 @@ impl Supervisor {
     pub fn track(&mut self, container: &Container) {
         if let Phase::Running { pid } = container.phase
             && let Some(process) = Process::find(&container.id, pid)
+            && self.processes.insert(container.id.clone(), process) != Some(process)
         {
-            self.processes.insert(container.id.clone(), process);
+            let (files, container) = (self.worker.files.clone(), container.clone());
+            spawn_blocking(move || {
+                if let Err(error) = container_process::save(&files, &container, process) {
+                    tracing::warn!(task = %container.task_id, error = %chain(&error), "cannot store the process of a task");
+                }
+            });
         }
     }
 
@@ -60,8 +79,12 @@ impl Supervisor {
         self.lost_at = Some(Instant::now());
     }
 
-    /// Leaves the unfinished stops to the Engine.
-    pub fn engine_returned(&mut self) {
+    /// Leaves the unfinished stops to the Engine. Call it before the Engine's list is applied to `observed`.
+    pub fn engine_returned(&mut self, observed: &mut Observed) {
+        if !self.has_listed {
+            // The stored containers lack their mounts, which other tasks must know before they start.
+            observed.containers.clear();
+        }
         self.lost_at = None;
         self.has_listed = true;
         self.stops.clear();
@@ -70,18 +93,78 @@ impl Supervisor {
     /// Awaits `call`, and checks the processes for as long as it takes.
     pub async fn during<T>(&mut self, observed: &mut Observed, call: impl Future<Output = T>) -> T {
         let mut call = pin!(call);
+        // In an outage, several short calls may follow each other.
+        if self.lost_at.is_some() {
+            self.check(observed);
+        }
         loop {
             match timeout(CHECK_INTERVAL, &mut call).await {
                 Ok(output) => return output,
-                Err(_) => self.check(observed),
+                Err(_) => {
+                    self.load_processes(observed).await;
+                    self.check(observed);
+                }
             }
         }
+    }
+
+    /// Reads the stored processes if the agent has started during an outage. An Engine that is only starting,
+    /// as after a boot, gets the time to report the exit codes itself.
+    async fn load_processes(&mut self, observed: &mut Observed) {
+        if self.has_listed || self.has_loaded || self.outage_duration() <= RESTART_GRACE {
+            return;
+        }
+        self.has_loaded = true;
+        let files = self.worker.files.clone();
+        match blocking(move || container_process::load(&files)).await {
+            Ok(stored) => {
+                for (container, process) in stored {
+                    self.processes.insert(container.id.clone(), process);
+                    observed.containers.insert(container.id.clone(), container);
+                }
+            }
+            Err(error) => tracing::warn!(error = %chain(&error), "cannot read the processes of the tasks"),
+        }
+    }
+
+    fn outage_duration(&self) -> Duration {
+        self.lost_at.map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    pub fn has_missed_exits(&self) -> bool {
+        !self.missed_exits.is_empty()
+    }
+
+    /// Reports the tasks whose process has ended, although the Engine shows their container as running.
+    pub fn check_exits(&mut self, observed: &mut Observed) {
+        let has_ended = |container: &&Container| {
+            let process = self.processes.get(&container.id);
+            process.is_some_and(|process| {
+                container.phase == Phase::Running { pid: process.pid() } && process.has_ended()
+            })
+        };
+        let desired = self.worker.channels.desired.borrow().clone();
+        let mut before = std::mem::take(&mut self.missed_exits);
+        let mut reports = Vec::new();
+        for container in observed.containers.values().filter(has_ended) {
+            let since = before.remove(&container.id).unwrap_or_else(Instant::now);
+            self.missed_exits.insert(container.id.clone(), since);
+            let wall = Clock::default().now();
+            reports.extend(report_missed_exit(
+                &desired,
+                observed,
+                container,
+                since.elapsed(),
+                wall,
+            ));
+        }
+        self.publish(observed, reports);
     }
 
     fn check(&mut self, observed: &mut Observed) {
         let ended = self.processes.iter().filter(|(_, process)| process.has_ended());
         let outage = Outage {
-            duration: self.lost_at.map_or(Duration::ZERO, |at| at.elapsed()),
+            duration: self.outage_duration(),
             has_listed: self.has_listed,
             ended: ended.map(|(id, _)| id.clone()).collect(),
         };
@@ -102,6 +185,10 @@ impl Supervisor {
             });
         }
         let reports = reports(&desired, observed, &outage, Clock::default().now());
+        self.publish(observed, reports);
+    }
+
+    fn publish(&self, observed: &mut Observed, reports: Vec<(TaskId, TaskStatus)>) {
         if !reports.is_empty() {
             observed.statuses.extend(reports);
             let statuses = Arc::new(observed.statuses.clone());

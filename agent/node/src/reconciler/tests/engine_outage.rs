@@ -32,8 +32,8 @@ impl Process {
     }
 }
 
-/// Starts a task whose process runs `script` and then waits for input. The Engine then hangs.
-async fn hang_with(script: &str) -> (Node, Process) {
+/// Starts a task whose process runs `script` and then waits for input.
+async fn start_with(script: &str) -> (Node, Process) {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("{script}; echo; read line")]);
     let mut child = shell
@@ -46,11 +46,24 @@ async fn hang_with(script: &str) -> (Node, Process) {
     let node = Node::start(&[(ID, None)]);
     node.engine.script().pid = Some(child.id());
     node.reaches(ID, Running, SHORT_TIMEOUT).await;
+    (node, Process(child))
+}
+
+/// Like [`start_with`], but the Engine then hangs.
+async fn hang_with(script: &str) -> (Node, Process) {
+    let (node, process) = start_with(script).await;
     node.engine
         .script()
         .held
         .insert("GET /containers/json".to_string());
-    (node, Process(child))
+    (node, process)
+}
+
+async fn restart_agent(node: &mut Node) {
+    sleep(SETTLE_TIME).await;
+    node.reconciler.take().unwrap().abort();
+    node.channels.statuses.send_replace(Arc::default());
+    node.reconciler = Some(tokio::spawn(run(node.setup())));
 }
 
 fn current(node: &Node) -> TaskStatus {
@@ -149,4 +162,59 @@ async fn a_task_whose_start_is_unanswered_never_counts_as_stopped() {
         (statuses["starting"].state(), statuses["new"].state()),
         (Starting, Shutdown)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_that_starts_during_the_outage_stops_a_process() {
+    let (mut node, mut process) = hang_with("true").await;
+    restart_agent(&mut node).await;
+    sleep(REPLACE_AFTER).await;
+    assert!(node.channels.statuses.borrow().is_empty());
+    node.set_desired_state(ID, Shutdown);
+    sleep(SHORT_TIMEOUT).await;
+    assert_eq!(process.signal_received(), Some(Signal::SIGUSR1));
+    node.reaches(ID, Shutdown, SHORT_TIMEOUT).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_that_starts_during_the_outage_reports_an_earlier_exit() {
+    let (mut node, mut process) = hang_with("true").await;
+    process.kill();
+    restart_agent(&mut node).await;
+    let status = node.reaches(ID, Failed, TAKEOVER_AFTER + SHORT_TIMEOUT).await;
+    assert_eq!(status.err, PROCESS_ENDED);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_exit_that_the_engine_misses_is_reported() {
+    let (node, mut process) = start_with("true").await;
+    process.kill();
+    sleep(EXIT_CHECK_INTERVAL * 2 + SETTLE_TIME).await;
+    assert!(current(&node).unhealthy);
+    node.reaches(ID, Failed, TAKEOVER_AFTER).await;
+    assert_eq!(node.channels.problem(Component::Engine), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_exit_code_still_completes_a_task() {
+    let (node, mut process) = start_with("true").await;
+    node.edit(ID, |task| {
+        task.spec.restart.get_or_insert_default().condition = RestartCondition::OnFailure.into();
+    });
+    process.kill();
+    sleep(TAKEOVER_AFTER - SETTLE_TIME).await;
+    assert!(!current(&node).unhealthy);
+    node.engine.script().exits_with_zero = true;
+    node.engine.script().set(ID, "exited", "die");
+    node.reaches(ID, Complete, SHORT_TIMEOUT).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_whose_containerd_hangs_counts_as_lost() {
+    let node = Node::start(&[]);
+    sleep(SETTLE_TIME).await;
+    node.engine.script().held.insert("GET /version".to_string());
+    node.assign("starting", Assigned, Some(Fault::StartHangs));
+    sleep(REPLACE_AFTER * 3).await;
+    assert!(node.channels.self_report.borrow().lacks_engine);
 }
