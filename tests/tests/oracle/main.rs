@@ -2,7 +2,8 @@
 //! response. `differences.txt` lists what may differ; `SKEP_ORACLE_BLESS=1` updates it.
 //! `local_volumes.rs` compares the scheduling on several nodes, `renames.rs` what a renamed database finds,
 //! `resolver.rs` the forwarding of DNS queries, and `host_configurations.rs` the effect of an administrator's
-//! rules. `gwbridge.rs` checks that Skep restores the bridge that Swarm needs.
+//! rules. `partial_faults.rs` breaks nodes in part. `gwbridge.rs` checks that Skep restores the bridge that
+//! Swarm needs.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
@@ -15,6 +16,7 @@ mod http;
 mod known_differences;
 mod local_volumes;
 mod normalize;
+mod partial_faults;
 mod random;
 mod renames;
 mod resolver;
@@ -240,6 +242,7 @@ fn main() -> ExitCode {
         suite::run_without_fixture(renames::TESTS),
         suite::run_without_fixture(host_configurations::TESTS),
         suite::run_without_fixture(gwbridge::TESTS),
+        suite::run_without_fixture(partial_faults::TESTS),
     ])
 }
 
