@@ -28,8 +28,8 @@ pub fn must_move(state: &ClusterState, task: &Task) -> bool {
     node_without_engine(state, task).is_some_and(|node| !is_drained(node) && is_movable())
 }
 
-/// Whether the task's successor may start before the task has stopped. An agent that has started during the
-/// outage does not know the task's process, so it can never confirm the stop.
+/// Whether the task's successor may start before the task has stopped. An agent that has lost the record
+/// of the task's process can never confirm the stop.
 pub fn may_overlap(state: &ClusterState, task: &Task) -> bool {
     node_without_engine(state, task).is_some() && !has_writable_mount(task)
 }
