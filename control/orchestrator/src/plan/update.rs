@@ -14,6 +14,7 @@
 //!   slot's next task becomes the new task.
 //! - While `parallelism` slots are waiting for their new task to run or fail, the update stops no task in
 //!   another slot. A task that waits for its data does not count (`update/pinned.rs`).
+//! - With `start-first`, the update does not wait for an old task to end. That task keeps its reservations.
 //! - Pinned slots come last, because they have only one node to run on. Last of all come those whose node the
 //!   new constraints rule out. They block only each other, so the update does not stop them all.
 //! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the
@@ -40,12 +41,6 @@ use crate::{lifecycle, update_settings};
 /// delay plus this margin.
 const MONITOR_MARGIN: Nanos = SECOND;
 
-/// With `start-first`, the max time that the update waits for an old task to end before it replaces the next
-/// task. Most old tasks end within this time, so few of them use resources beside the new ones. A task with a
-/// long download does not delay the update. Any number of tasks can drain at once, because a flow finds its
-/// task by the history of the port's table, and then by its route (`ebpf/programs/src/mesh.rs`).
-const MAX_DRAIN_WAIT: Nanos = 5 * SECOND;
-
 /// The state of a service's update during one planning round. The planner builds this struct even if no
 /// update is under way.
 pub struct Update<'a> {
@@ -66,8 +61,6 @@ pub struct Update<'a> {
     postponed: usize,
     /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
-    /// With `start-first`, the old tasks that were replaced and have not ended yet.
-    draining: Vec<&'a Task>,
     /// The number of slots whose task is being replaced now. These slots count against
     /// `--update-parallelism`.
     in_flight: usize,
@@ -95,7 +88,6 @@ impl<'a> Update<'a> {
             outdated: Vec::new(),
             postponed: 0,
             waiting: Vec::new(),
-            draining: Vec::new(),
             in_flight: 0,
             batch: BTreeSet::new(),
         };
@@ -103,15 +95,11 @@ impl<'a> Update<'a> {
             return update;
         }
         let tasks = slots.values().flatten().copied();
-        update.new_tasks = tasks.clone().filter(|t| update.is_new(t)).collect();
+        update.new_tasks = tasks.filter(|t| update.is_new(t)).collect();
         let new_tasks = update.new_tasks.iter().copied();
         update.monitored = new_tasks
             .filter(|t| !is_completed_script(round, tasks_at(slots, slot_key_of(t)), t))
             .collect();
-        if update.config.order() == UpdateOrder::StartFirst {
-            let is_draining = |task: &&Task| task.withdrawn_at != 0 && !has_ended(task);
-            update.draining = tasks.filter(is_draining).collect();
-        }
         for (key, state) in states {
             let Some(task) = state.task() else { continue };
             let slot = tasks_at(slots, *key);
@@ -221,7 +209,6 @@ impl<'a> Update<'a> {
         let waiting = self.waiting.iter().map(|task| slot_key_of(task));
         let mut busy_slots: BTreeSet<SlotKey> = waiting.collect();
         busy_slots.extend(self.delayed_slots(round));
-        busy_slots.extend(self.draining_slots(round));
         self.in_flight = busy_slots.len();
         let parallelism = match usize::try_from(self.config.parallelism) {
             Ok(0) | Err(_) => usize::MAX,
@@ -245,21 +232,6 @@ impl<'a> Update<'a> {
             }
         }
         delayed
-    }
-
-    /// Returns the slots whose old task is still draining its connections.
-    fn draining_slots(&self, round: &mut Round) -> Vec<SlotKey<'a>> {
-        let timeout = update_settings::drain(&self.service.spec).min(MAX_DRAIN_WAIT);
-        let mut draining = Vec::new();
-        for task in &self.draining {
-            if let Some(until) = task.stop_requested_at.map(|at| round.delay_end(at, timeout))
-                && until > round.now
-            {
-                round.wake_at(until);
-                draining.push(slot_key_of(task));
-            }
-        }
-        draining
     }
 
     /// Creates a task in a vacant slot. If the update has not replaced this slot yet, the update monitors the

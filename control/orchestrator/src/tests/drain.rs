@@ -2,6 +2,7 @@
 
 use skep_model::*;
 
+use super::script::run_line;
 use super::world::*;
 use crate::state::*;
 
@@ -107,4 +108,37 @@ fn cancelling_the_drain_keeps_the_old_task() {
     world.set_availability("n1", Availability::Active);
     world.settle();
     assert_eq!(serving_nodes(&world), ["n1"]);
+}
+
+#[test]
+fn a_start_first_update_does_not_wait_for_draining_tasks() {
+    let mut world = World::new();
+    let script = [
+        "node add n1",
+        "service create web --replicas 3 --publish 80:80 --order start-first",
+        "settle",
+        "service update web --env A=1",
+    ];
+    for line in script {
+        run_line(&mut world, line);
+    }
+    let start = world.now;
+    // Only the new tasks report, so the old ones never end.
+    for slot in ["web.1", "web.2", "web.3"] {
+        world.plan();
+        assert!(world.task(slot).is_some_and(|task| task.update != 0), "{slot}");
+        world.report(slot, TaskState::Running);
+    }
+    world.plan();
+    let is_draining = |task: &Task| !should_run(task) && !has_ended(task);
+    assert_eq!(
+        world
+            .state
+            .tasks
+            .values()
+            .filter(|task| is_draining(task))
+            .count(),
+        3
+    );
+    assert!(world.now - start < SECOND);
 }
