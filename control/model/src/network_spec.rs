@@ -14,8 +14,8 @@ pub const OVERLAY: &str = "overlay";
 /// Driver option: the MTU of the network between the nodes. A container's packet plus the tunnel's outer
 /// headers must fit in this MTU.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
-/// Driver option: the endpoint gets no default route, because the container already has one through a
-/// node-local network.
+/// Driver option: the endpoint gets no default route, because the container already has one. The value
+/// is `true`, or the path of the only network namespace to which the option applies.
 pub const NO_GATEWAY_OPTION: &str = "com.docker.skep.no-gateway";
 /// The name of the Docker network, and usually of the interface, that connects a host to its containers on
 /// overlay networks.

@@ -6,6 +6,7 @@ mod gwbridge_network;
 pub(crate) mod handlers;
 pub(crate) mod ipv6_default_route;
 pub(crate) mod local_networks;
+mod port_handover;
 pub(crate) mod records_file;
 pub(crate) mod socket;
 pub(crate) mod state;

@@ -1,6 +1,8 @@
-//! Keeps a standalone container's default route and published ports on its node-local network, as in Swarm.
+//! Keeps an overlay from taking a standalone container's default route and published ports, as in Swarm. They
+//! stay on a node-local network, and stay where they are while the container runs.
+//!
 //! Docker puts the default route and the ports on the container's first network, by name, that has a gateway.
-//! This module therefore sets a driver option that gives the overlay endpoints no gateway. Docker stores the
+//! This module therefore sets a driver option that gives an overlay endpoint no gateway. Docker stores the
 //! option with the container, and passes it to Skep's driver at every start.
 
 use hyper::StatusCode;
@@ -40,9 +42,32 @@ pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value)
 /// Sets the driver option that gives the endpoint no gateway. If the endpoint's options have the wrong JSON
 /// type, they stay unchanged, and the Engine rejects them.
 pub fn omit_gateway(endpoint: &mut Value) {
+    set_option(endpoint, "true".into());
+}
+
+/// If the overlay `network` would take the default route of the inspected, running `container`, gives its
+/// endpoint no gateway until the container stops.
+pub fn keep_route(container: &Value, network: &str, endpoint: &mut Value) {
+    let settings = &container["NetworkSettings"];
+    let has_gateway = |other: &Value| {
+        other["Gateway"]
+            .as_str()
+            .is_some_and(|gateway| !gateway.is_empty())
+    };
+    let others = settings["Networks"].as_object().into_iter().flatten();
+    let current = others
+        .filter(|(_, other)| has_gateway(other))
+        .map(|(name, _)| name)
+        .min();
+    if current.is_some_and(|current| network < current.as_str()) {
+        set_option(endpoint, settings["SandboxKey"].clone());
+    }
+}
+
+fn set_option(endpoint: &mut Value, value: Value) {
     let options = &mut endpoint["DriverOpts"];
     if options.is_null() || options.is_object() {
-        options[NO_GATEWAY_OPTION] = "true".into();
+        options[NO_GATEWAY_OPTION] = value;
     }
 }
 

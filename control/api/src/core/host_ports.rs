@@ -15,13 +15,29 @@ pub fn add_published(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<H
         .flat_map(Map::values);
     let ports = endpoints.filter_map(|endpoint| by_endpoint.get(endpoint["EndpointID"].as_str()?));
     let ports: Vec<&HostPort> = ports.flatten().collect();
-    if ports.is_empty() {
+    if ports.is_empty() || is_published_by_engine(container) {
         return;
     }
     match container.get_mut("Ports") {
         Some(listed) => add_to_list(listed, &ports),
         None => add_to_map(&mut container["NetworkSettings"]["Ports"], &ports),
     }
+}
+
+/// Whether a built-in driver has the container's IPv4 ports. If an overlay has them too, it is handing them over.
+fn is_published_by_engine(container: &Value) -> bool {
+    let listed = container["Ports"].as_array().into_iter().flatten();
+    let mapped = container["NetworkSettings"]["Ports"]
+        .as_object()
+        .into_iter()
+        .flat_map(Map::values);
+    let bindings = mapped.filter_map(Value::as_array).flatten();
+    let addresses = listed
+        .map(|row| &row["IP"])
+        .chain(bindings.map(|binding| &binding["HostIp"]));
+    addresses
+        .filter_map(Value::as_str)
+        .any(|address| address.contains('.'))
 }
 
 /// Adds a container's exposed but unpublished ports to its inspect response. Proxies such as Traefik look for

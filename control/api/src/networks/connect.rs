@@ -50,9 +50,8 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
         let message = format!("{container_name} is already attached to network {network}");
         return Err(api_error(StatusCode::CONFLICT, message));
     }
-    if default_route::has_local_gateway(api, None, &container["NetworkSettings"]["Networks"]).await? {
-        default_route::omit_gateway(&mut body["EndpointConfig"]);
-    }
+    let endpoints = &container["NetworkSettings"]["Networks"];
+    let has_local_gateway = default_route::has_local_gateway(api, None, endpoints).await?;
     // If the stopped container is already attached, create the new attachment before removing the old one.
     // With no attachment at all, the node would remove the overlay's local network, which the container's
     // `NetworkMode` still refers to.
@@ -69,6 +68,11 @@ pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult 
     let Some(attachment) = granted? else {
         return Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?));
     };
+    if has_local_gateway {
+        default_route::omit_gateway(&mut body["EndpointConfig"]);
+    } else {
+        default_route::keep_route(&container, &attachment.name, &mut body["EndpointConfig"]);
+    }
     container_request::write_endpoint(&mut body["EndpointConfig"], &attachment.addresses);
     call.path = format!("/networks/{}/connect", attachment.engine_id);
     let response = proxy_with_body(api, call, body.to_string().into_bytes()).await;

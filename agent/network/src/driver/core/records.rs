@@ -92,6 +92,9 @@ pub struct EndpointRecord {
     pub address_v6: Option<Ipv6Addr>,
     /// Whether the container's default route leads through another driver's network.
     pub routes_via_other_network: bool,
+    /// The namespace of the running container that got this endpoint, if the container had a default route
+    /// already. The container gets another namespace at its next start.
+    pub routed_namespace: Option<String>,
     /// The endpoint's connection to its container. Set between Docker's Join and Leave calls.
     pub joined: Option<JoinRecord>,
     /// The ports that the container publishes with `docker run -p`.
@@ -111,6 +114,9 @@ pub struct JoinRecord {
     pub resolver_prefix: Option<u8>,
     /// The index of the endpoint's alias address on `docker_gwbridge`. `None` on an internal network.
     pub alias_index: Option<u32>,
+    /// The ports that are still forwarded while another driver takes them over (`io/port_handover.rs`).
+    #[serde(skip)]
+    pub revoked_ports: Vec<PortRecord>,
 }
 
 /// The prefix lengths for a container's routes to the DNS resolver. Each of the container's endpoints has one
@@ -219,7 +225,8 @@ impl DriverRecords {
             }
         };
         let options = request.options.as_ref();
-        let routes_via_other_network = options.is_some_and(|options| options.contains_key(NO_GATEWAY_OPTION))
+        let no_gateway = options.and_then(|options| options.get(NO_GATEWAY_OPTION)?.as_str());
+        let routes_via_other_network = no_gateway == Some("true")
             || has_external_gateway(assignments, &local_network.network_id, address);
         let taken = self.endpoints.iter().any(|(id, other)| {
             *id != request.endpoint_id
@@ -240,6 +247,7 @@ impl DriverRecords {
             address,
             address_v6,
             routes_via_other_network,
+            routed_namespace: no_gateway.filter(|value| *value != "true").map(String::from),
             joined: None,
             ports: Vec::new(),
         };
@@ -307,6 +315,7 @@ impl DriverRecords {
             ifindex: None,
             resolver_prefix,
             alias_index,
+            revoked_ports: Vec::new(),
         });
         let container_name = format!("{NAME_PREFIX}c{short}");
         let to_resolver = resolver_prefix.and_then(|prefix| Ipv4Net::new(resolver, prefix).ok());
@@ -328,6 +337,13 @@ impl DriverRecords {
         let record = self.endpoints.get_mut(endpoint_id);
         if let Some(joined) = record.and_then(|endpoint| endpoint.joined.as_mut()) {
             joined.ifindex = Some(ifindex);
+        }
+    }
+
+    pub fn set_revoked_ports(&mut self, endpoint_id: &str, ports: Vec<PortRecord>) {
+        let record = self.endpoints.get_mut(endpoint_id);
+        if let Some(joined) = record.and_then(|endpoint| endpoint.joined.as_mut()) {
+            joined.revoked_ports = ports;
         }
     }
 
@@ -367,6 +383,8 @@ impl DriverRecords {
         let connected = self.endpoints.iter().filter_map(|(id, endpoint)| {
             let joined = endpoint.joined.as_ref()?;
             let network = self.local_networks.get(&endpoint.engine_network_id)?;
+            let is_free = |port: &&PortRecord| self.host_ports().all(|(_, used)| used.port() != port.port());
+            let revoked = joined.revoked_ports.iter().filter(is_free);
             let local = ConnectedEndpoint {
                 network_id: network.network_id.clone(),
                 vni: network.vni,
@@ -377,7 +395,7 @@ impl DriverRecords {
                 namespace: PathBuf::from(&joined.sandbox_key),
                 internal: network.internal,
                 alias_index: joined.alias_index,
-                ports: endpoint.ports.clone(),
+                ports: endpoint.ports.iter().chain(revoked).copied().collect(),
             };
             Some((id.clone(), local))
         });
@@ -480,7 +498,10 @@ fn join_response(
         route_type: driver_protocol::ROUTE_NEXT_HOP,
         next_hop: gateway.to_string(),
     });
-    let has_no_gateway = network.internal || endpoint.routes_via_other_network;
+    let namespace = endpoint.joined.as_ref().map(|joined| &joined.sandbox_key);
+    let has_no_gateway = network.internal
+        || endpoint.routes_via_other_network
+        || endpoint.routed_namespace.as_ref() == namespace;
     driver_protocol::JoinResponse {
         interface_name: driver_protocol::InterfaceName {
             src_name: container_name.to_string(),

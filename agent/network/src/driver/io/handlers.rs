@@ -55,7 +55,8 @@ impl Driver {
                 self.program_ports(&parse_body(operation, body)?).await?;
             }
             "NetworkDriver.RevokeExternalConnectivity" => {
-                self.revoke_ports(&parse_body(operation, body)?).await;
+                let request: EndpointRef = parse_body(operation, body)?;
+                self.revoke_ports(&request.endpoint_id).await;
             }
             // These calls matter only to drivers of global scope.
             "NetworkDriver.DiscoverNew"
@@ -201,21 +202,6 @@ impl Driver {
         self.publish(state);
         drop(guard);
         apply(&plane.apply).await
-    }
-
-    async fn revoke_ports(&self, request: &EndpointRef) {
-        let state = &mut *self.shared.state.lock().await;
-        let Some(endpoint) = state.records.endpoints.get_mut(&request.endpoint_id) else {
-            return;
-        };
-        let ports = std::mem::take(&mut endpoint.ports);
-        if let Some(joined) = &endpoint.joined
-            && !ports.is_empty()
-        {
-            state.previous_ports.insert(joined.sandbox_key.clone(), ports);
-        }
-        state.save_after_removal();
-        self.publish(state);
     }
 }
 

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
-use rtnetlink::{RouteMessageBuilder, new_connection};
+use rtnetlink::RouteMessageBuilder;
 use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::driver::core::records::route_placeholder;
+use crate::driver::io::port_handover::connect;
 use crate::io::namespace;
 use crate::links::io::netlink::{LinkError, netlink_error};
 
@@ -73,8 +73,7 @@ async fn replace_placeholder(local: &ConnectedEndpoint) -> Result<bool, LinkErro
     if !namespace::is_mounted(path) {
         return Ok(false);
     }
-    let (connection, handle, _) = namespace::run_at_path(path, new_connection)?.map_err(LinkError::Open)?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let (handle, _connection) = connect(path)?;
     let all = RouteMessageBuilder::<Ipv6Addr>::new().build();
     let routes = handle.route().get(all).execute().try_collect().await;
     let routes: Vec<RouteMessage> = routes.map_err(netlink_error("list", "routes"))?;

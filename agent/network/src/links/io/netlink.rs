@@ -288,7 +288,7 @@ fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static,
     Ok(messages)
 }
 
-pub(super) fn errno(error: &rtnetlink::Error) -> Option<i32> {
+pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
         rtnetlink::Error::NetlinkError(message) => Some(-message.raw_code()),
         _ => None,

@@ -310,3 +310,54 @@ fn leave_and_delete_remove_records() {
         ["n2"]
     );
 }
+
+#[test]
+fn a_running_container_keeps_its_default_route_until_it_restarts() {
+    for (option, namespace, has_gateway) in [
+        ("/ns/a", "/ns/a", false),
+        ("/ns/a", "/ns/b", true),
+        ("true", "/ns/b", false),
+    ] {
+        let mut records = records();
+        let mut request = create_endpoint("n1", "e1", "10.0.1.9/24");
+        request.options = Some(
+            [(NO_GATEWAY_OPTION.to_string(), option.into())]
+                .into_iter()
+                .collect(),
+        );
+        records.create_endpoint(&items(), &request).unwrap();
+        let plan = records.join(&join("n1", "e1", namespace), RESOLVER).unwrap();
+        assert_eq!(
+            !plan.response.gateway.is_empty(),
+            has_gateway,
+            "{option} {namespace}"
+        );
+    }
+}
+
+#[test]
+fn a_revoked_port_is_forwarded_until_another_endpoint_publishes_it() {
+    let mut records = records();
+    for (id, address) in [("e1", "10.0.1.3/24"), ("e2", "10.0.1.9/24")] {
+        records
+            .create_endpoint(&items(), &create_endpoint("n1", id, address))
+            .unwrap();
+        records.join(&join("n1", id, id), RESOLVER).unwrap();
+        records.set_ifindex(id, 7);
+    }
+    let port = PortRecord {
+        protocol: 6,
+        host_ip: Ipv4Addr::UNSPECIFIED.into(),
+        host_port: 8080,
+        container_port: 80,
+    };
+    records.set_revoked_ports("e1", vec![port]);
+    assert_eq!(records.connected_endpoints()["e1"].ports, [port]);
+    assert_eq!(
+        records.host_ports().count(),
+        0,
+        "the other driver must be able to bind it"
+    );
+    records.endpoints.get_mut("e2").unwrap().ports = vec![port];
+    assert_eq!(records.connected_endpoints()["e1"].ports, []);
+}
