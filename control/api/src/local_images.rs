@@ -6,6 +6,8 @@
 //! `core/local_image.rs` decides which images are local, and `agent/node/src/image_fetcher.rs` fetches an
 //! image for a task on any other node.
 
+mod remove;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +34,7 @@ use crate::proxy::{ApiRequest, proxy_with_body};
 use crate::response::{
     ApiResult, bad_request, empty, empty_body, full_body, ok, unavailable, with_content_type,
 };
+pub use remove::remove;
 
 /// How long the Engine may take to inspect an image while it responds to pings. It is slow after a build.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);

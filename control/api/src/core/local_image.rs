@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 use skep_model::{LocalImage, NodeId, Service, ServiceSpec, Timestamp};
-use skep_orchestrator::local_image::{LABEL, reference};
+use skep_orchestrator::local_image::{LABEL, PREFIX, reference};
 use skep_orchestrator::{labels, service_defaults};
 
 use super::local_image_digest::ImageConfig;
@@ -140,6 +140,31 @@ pub fn choose(tag: &str, inspected: &Value, node_id: &NodeId, previous: Option<&
     previous.filter(stays).cloned().unwrap_or(found)
 }
 
+/// A request that would remove an image, if the image did not also have a tag of Skep's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removal {
+    /// The Engine would refuse, because the image has several names.
+    ById,
+    /// The Engine would remove the user's last tag, even if a container uses the image.
+    ByTag,
+}
+
+/// Classifies the removal of the inspected `image`, which the user calls `name`. Returns `None` if Skep's tags
+/// make no difference.
+pub fn removal(name: &str, image: &Value) -> Option<Removal> {
+    let tags = image["RepoTags"].as_array()?.iter().filter_map(Value::as_str);
+    let (own, users): (Vec<&str>, Vec<&str>) = tags.partition(|tag| tag.starts_with(PREFIX));
+    if own.is_empty() || users.len() > 1 || name.starts_with(PREFIX) || name.contains('@') {
+        return None;
+    }
+    let id = image["Id"].as_str()?.trim_start_matches("sha256:");
+    Some(if id.starts_with(name.trim_start_matches("sha256:")) {
+        Removal::ById
+    } else {
+        Removal::ByTag
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -241,5 +266,21 @@ mod tests {
             choose("web", &built(2024), &"one".into(), Some(&current)),
             current
         );
+    }
+
+    #[test]
+    fn skeps_tag_does_not_count_in_a_removal() {
+        let own = "skep.local/shop:12";
+        for (name, tags, expected) in [
+            ("sha256:abcdef", vec!["shop:1", own], Some(Removal::ById)),
+            ("abc", vec!["shop:1", own], Some(Removal::ById)),
+            ("shop:1", vec!["shop:1", own], Some(Removal::ByTag)),
+            ("abc", vec!["shop:1", "blog:1", own], None),
+            ("shop:1", vec!["shop:1"], None),
+            (own, vec!["shop:1", own], None),
+        ] {
+            let image = serde_json::json!({"Id": "sha256:abcdef", "RepoTags": tags});
+            assert_eq!(removal(name, &image), expected, "{name} {tags:?}");
+        }
     }
 }

@@ -132,6 +132,14 @@ impl ImageStore {
             .map(drop)
     }
 
+    /// Returns the id of a running or stopped container that uses the image `id`.
+    pub(crate) async fn container_of(&self, id: &str) -> Result<Option<String>, ApiError> {
+        let listed = self.call(Method::GET, "/containers/json?all=1", None).await?;
+        let mut containers = listed.iter().filter_map(Value::as_array).flatten();
+        let found = containers.find(|container| container["ImageID"] == id);
+        Ok(found.and_then(|container| Some(container["Id"].as_str()?.to_string())))
+    }
+
     /// Protects the image from pruning, by creating a container that uses the image but never runs. Returns
     /// the container's id.
     pub(crate) async fn hold(&self, reference: &str) -> Result<Option<String>, ApiError> {
