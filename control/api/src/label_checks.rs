@@ -21,7 +21,9 @@ pub fn check(api: &Api, scope: Scope, new: &Labels, old: Option<&Labels>) -> Res
 }
 
 pub fn check_network(api: &Api, new: &NetworkSpec) -> Result<(), ApiError> {
-    check_options(&new.options).map_err(|error| rpc_error(Code::InvalidArgument, &error))?;
+    let ipam_options = new.ipam.iter().map(|ipam| &ipam.options);
+    let checked = ipam_options.chain([&new.options]).try_for_each(check_options);
+    checked.map_err(|error| rpc_error(Code::InvalidArgument, &error))?;
     check(api, Scope::Network, &new.labels, None)
 }
 

@@ -57,6 +57,8 @@ async fn isolation_that_would_protect_nothing_is_refused() {
             "{response}"
         );
     }
+    let body = json!({"Name": "app", "Driver": "overlay", "IPAM": {"Options": isolate}});
+    assert_eq!(server.call("POST", "/networks/create", Some(body)).await.0, 400);
     let body = json!({"Name": "app", "Driver": "overlay", "Labels": {"skep_network_isolate": "on"}});
     let (status, response) = server.call("POST", "/networks/create", Some(body)).await;
     assert!(
