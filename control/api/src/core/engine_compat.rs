@@ -63,12 +63,16 @@ pub fn with_check_duplicate(body: &[u8]) -> Option<Vec<u8>> {
 
 /// In a create body, copies the MAC address from the endpoint of `NetworkMode` to the container's own field
 /// `MacAddress`. Older Engines expect the address there.
+///
+/// An endpoint with an id was copied from `docker inspect`. Its MAC address is left alone, because the Engine
+/// derived it from an IP address that another container may get.
 pub fn move_mac_address(body: &mut Value) {
     let none = Map::new();
     let mode = body.pointer("/HostConfig/NetworkMode").and_then(Value::as_str);
     let endpoints = body.pointer("/NetworkingConfig/EndpointsConfig");
     let endpoints = endpoints.and_then(Value::as_object).unwrap_or(&none);
     let first = endpoints.get(mode.unwrap_or("default"));
+    let first = first.filter(|endpoint| endpoint["EndpointID"].as_str().is_none_or(str::is_empty));
     let address = first.and_then(|endpoint| endpoint["MacAddress"].as_str());
     let address = address.filter(|address| !address.is_empty()).map(str::to_string);
     let has_address = body["MacAddress"]
