@@ -17,12 +17,14 @@ use skep_common::chain;
 use skep_model::AttachmentId;
 use skep_orchestrator::labels::Scope;
 
-use crate::core::container_request::{self, EndpointRequest, NewAttachment, TASK_LABEL};
+use crate::core::container_request::{self, EndpointRequest, NewAttachment};
 use crate::core::engine_compat::{self, MULTIPLE_ENDPOINTS};
-use crate::core::name_lookup;
+use crate::core::image_name::is_reference;
 use crate::core::query::{Query, encode};
+use crate::core::{name_lookup, task_copy};
 use crate::daemon::{ApiError, Membership};
 use crate::io::engine::read_json_response;
+use crate::io::image_store::ImageStore;
 use crate::overlay_lookup::{find_overlay, known_networks};
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::remote_containers::{self, Caller, Location};
@@ -89,7 +91,7 @@ async fn handle_local(
 /// another. A real restart could reuse an address that has been reassigned in the meantime.
 async fn restart(api: &Api, reference: &str, mut call: ApiRequest) -> ApiResult {
     let (status, container) = api.engine.inspect_container(reference).await?;
-    if status == StatusCode::OK && container["Config"]["Labels"][TASK_LABEL].is_string() {
+    if status == StatusCode::OK && task_copy::is_task(&container["Config"]["Labels"]) {
         call.path = format!("/containers/{}/stop", encode(reference));
     }
     proxy_request(api, call).await
@@ -103,6 +105,7 @@ async fn create(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
         // Let the Engine report what is wrong with the body.
         return Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?));
     };
+    separate_from_task(api, &mut body).await;
     label_checks::check_json(api, Scope::PlainContainer, &body)?;
     if container_request::redirect_socket(&mut body, &api.daemon.sockets()) {
         tracing::info!(
@@ -145,6 +148,23 @@ async fn create(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
         release_attachments(api, &attachments).await;
     }
     created
+}
+
+/// Removes what a new container would inherit from a task's container.
+async fn separate_from_task(api: &Api, body: &mut Value) {
+    task_copy::remove_additions(body);
+    let Some(name) = body["Image"].as_str().filter(|name| is_reference(name)) else {
+        return;
+    };
+    match ImageStore::from(&api.engine).inspect(name).await {
+        Ok(image) => task_copy::override_image_label(body, &image.unwrap_or_default()),
+        // If the image is unusable, the Engine says so in its response to the request.
+        Err(error) => tracing::warn!(
+            image = name,
+            error = error.message,
+            "cannot read an image's labels"
+        ),
+    }
 }
 
 async fn create_attached(

@@ -29,7 +29,7 @@ pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
     let test = check.test.unwrap_or_default();
     let has_check = test.first().is_some_and(|kind| kind != "NONE");
     let mut labels = config.labels?;
-    let task_id = labels.remove(label::TASK_ID)?;
+    let task_id = labels.remove(label::TASK_ID).filter(|id| !id.is_empty())?;
     let writer = writer(&task_id, &labels, response.mounts);
     let state = response.state.unwrap_or_default();
     use ContainerStateStatusEnum as Status;
@@ -133,6 +133,15 @@ fn failed_due_to_freeze(output: &str) -> bool {
     output.starts_with("OCI runtime exec failed") && output.contains("paused")
 }
 
+/// Whether an entry of the container list belongs to a task.
+pub(super) fn is_task(summary: &ContainerSummary) -> bool {
+    let task_id = summary
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(label::TASK_ID));
+    task_id.is_some_and(|id| !id.is_empty())
+}
+
 /// Reads a container's state from an entry of the container list. Returns `None` if the container belongs to
 /// no task.
 ///
@@ -140,7 +149,7 @@ fn failed_due_to_freeze(output: &str) -> bool {
 /// as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
 pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
     let mut labels = summary.labels?;
-    let task_id = labels.remove(label::TASK_ID)?;
+    let task_id = labels.remove(label::TASK_ID).filter(|id| !id.is_empty())?;
     let writer = writer(&task_id, &labels, summary.mounts);
     let text = summary.status.unwrap_or_default();
     let detail = text.split(['(', ')']).nth(1).unwrap_or_default();

@@ -19,11 +19,14 @@ use super::{Engine, EngineError, WRITE_TIMEOUT, container_state, if_exists, igno
 use crate::core::container::Container;
 
 impl Engine {
-    /// Returns the ids of all containers, including stopped ones. `label` (`key` or `key=value`) is an
-    /// optional filter.
-    pub async fn container_ids(&self, label: Option<&str>) -> Result<Vec<String>, EngineError> {
-        let list = self.list(true, label.map(|label| ("label", label))).await?;
-        Ok(list.into_iter().filter_map(|c| c.id).collect())
+    /// Returns the ids of the tasks' containers that have `label` (`key` or `key=value`), including stopped ones.
+    pub async fn task_container_ids(&self, label: &str) -> Result<Vec<String>, EngineError> {
+        let list = self.list(true, Some(("label", label))).await?;
+        Ok(list
+            .into_iter()
+            .filter(container_state::is_task)
+            .filter_map(|c| c.id)
+            .collect())
     }
 
     /// Returns the names of all containers by id, including stopped ones.
@@ -36,11 +39,9 @@ impl Engine {
     /// Names of the running containers that belong to no task.
     pub async fn running_standalone_containers(&self) -> Result<Vec<String>, EngineError> {
         let list = self.list(false, None).await?;
-        let is_task = |container: &ContainerSummary| {
-            let labels = container.labels.as_ref();
-            labels.is_some_and(|labels| labels.contains_key(label::TASK_ID))
-        };
-        let plain = list.into_iter().filter(|container| !is_task(container));
+        let plain = list
+            .into_iter()
+            .filter(|container| !container_state::is_task(container));
         Ok(plain.filter_map(|container| container_name(&container)).collect())
     }
 

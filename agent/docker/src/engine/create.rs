@@ -22,6 +22,7 @@ use mounts::mounts;
 /// Names of the labels that Swarm puts on every container of a task.
 pub mod label {
     pub const TASK: &str = "com.docker.swarm.task";
+    /// Empty on a plain container whose image was made from a task's container.
     pub const TASK_ID: &str = "com.docker.swarm.task.id";
     pub const TASK_NAME: &str = "com.docker.swarm.task.name";
     pub const NODE_ID: &str = "com.docker.swarm.node.id";

@@ -9,6 +9,7 @@ use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
 use skep_common::blocking::blocking;
 use skep_model::Mount;
 
+use super::container_state::is_task;
 use super::containers::container_name;
 use super::create::{CreateParams, label};
 use super::{Engine, EngineError, PLUGIN_TIMEOUT, WRITE_TIMEOUT, if_exists, ignore_not_found, with_timeout};
@@ -153,9 +154,7 @@ impl Engine {
     pub async fn mount_users(&self) -> Result<Vec<MountUser>, EngineError> {
         let user = |container: ContainerSummary| MountUser {
             name: container_name(&container).unwrap_or_default(),
-            is_task: container
-                .labels
-                .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
+            is_task: is_task(&container),
             sources: container
                 .mounts
                 .into_iter()

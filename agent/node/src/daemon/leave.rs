@@ -173,7 +173,7 @@ fn manager_leave_warning(channels: &MemberChannels) -> Option<String> {
 pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> Result<(), String> {
     let mut failures = Vec::new();
     for _ in 0..MAX_REMOVE_ATTEMPTS {
-        let ids = engine.container_ids(Some(label_filter)).await;
+        let ids = engine.task_container_ids(label_filter).await;
         let ids = ids.map_err(|failure| chain(&failure))?;
         if ids.is_empty() {
             return Ok(());
@@ -192,7 +192,7 @@ pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> Re
             tokio::time::sleep(REMOVE_RETRY_DELAY).await;
         }
     }
-    let ids = engine.container_ids(Some(label_filter)).await;
+    let ids = engine.task_container_ids(label_filter).await;
     match ids.map_err(|failure| chain(&failure))?.as_slice() {
         [] => Ok(()),
         left => Err(format!("{} ({})", left.join(", "), failures.join("; "))),

@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use super::response_rewriter::list;
 use crate::Api;
-use crate::core::container_request::TASK_LABEL;
 use crate::core::filter::Filters;
 use crate::core::query::Query;
+use crate::core::task_copy::is_task;
 use crate::daemon::ApiError;
 use crate::proxy::ApiRequest;
 use crate::response::{ApiResult, Body, api_error, json};
@@ -27,9 +27,7 @@ pub async fn list_filtered(api: &Api, mut call: ApiRequest, query: &Query) -> Ap
     filters.take("is-task");
     let mut query = query.clone();
     let mut limit = None;
-    if are_tasks {
-        filters.add("label", TASK_LABEL);
-    } else if let Some(count) = query.get("limit").parse().ok().filter(|count| *count > 0) {
+    if let Some(count) = query.get("limit").parse().ok().filter(|count| *count > 0) {
         // Docker also lists stopped containers when the request has a `limit`.
         limit = Some(count);
         query.remove("limit");
@@ -38,11 +36,11 @@ pub async fn list_filtered(api: &Api, mut call: ApiRequest, query: &Query) -> Ap
     query.set("filters", filters.encode());
     call.query = query.encode();
     let response = list(api, call, &query).await?;
-    if are_tasks || response.status() != StatusCode::OK {
+    if response.status() != StatusCode::OK {
         return Ok(response);
     }
     let mut containers = read_containers(response.into_body()).await?;
-    containers.retain(|container| container["Labels"].get(TASK_LABEL).is_none());
+    containers.retain(|container| is_task(&container["Labels"]) == are_tasks);
     containers.truncate(limit.unwrap_or(usize::MAX));
     json(StatusCode::OK, &containers)
 }

@@ -73,10 +73,6 @@ impl Filters {
         self.0.remove(key).unwrap_or_default()
     }
 
-    pub fn add(&mut self, key: &str, value: &str) {
-        self.0.entry(key.to_string()).or_default().push(value.to_string());
-    }
-
     /// Whether the filters `label` and `label!` select an object with these labels for pruning.
     pub fn should_prune(&self, labels: &Labels) -> bool {
         self.matches_labels("label", labels) && !(self.has("label!") && self.matches_labels("label!", labels))

@@ -6,9 +6,9 @@ use hyper::StatusCode;
 use skep_manager::{ByteStream, TunnelRequest};
 
 use crate::Api;
-use crate::core::container_request::TASK_LABEL;
 use crate::core::query::encode;
 use crate::core::remote_containers::{Access, is_allowed, is_node_request};
+use crate::core::task_copy::is_task;
 use crate::daemon::ApiError;
 use crate::events::now;
 use crate::response::api_error;
@@ -56,7 +56,7 @@ async fn authorize_task(api: &Api, tunnel: &TunnelRequest, action: &[&str]) -> R
     let (status, container) = api.engine.inspect_container(&tunnel.container_id).await?;
     // Refuse a container that does not belong to a task. A missing container passes, so that the Engine
     // reports it.
-    if status == StatusCode::OK && !container["Config"]["Labels"][TASK_LABEL].is_string() {
+    if status == StatusCode::OK && !is_task(&container["Config"]["Labels"]) {
         return Err(forbidden());
     }
     if *action != ["resize"] {

@@ -132,7 +132,8 @@ async fn is_task_filter_selects_task_containers() {
     let server = manager().await;
     let task = json!({"Id": "t", "Labels": {"com.docker.swarm.task.id": "x"}});
     let plain = |id: &str| json!({"Id": id, "Labels": {}});
-    let containers = json!([plain("a"), task, plain("b")]);
+    let committed = json!({"Id": "c", "Labels": {"com.docker.swarm.task.id": ""}});
+    let containers = json!([plain("a"), task, committed]);
     server
         .engine
         .respond_with("GET /containers/json", 200, containers);
@@ -147,8 +148,8 @@ async fn is_task_filter_selects_task_containers() {
         "/containers/json?filters={}",
         filters(&json!({"is-task": {"true": true}, "name": ["web"]}))
     );
-    server.get(&path).await;
-    let wanted = filters(&json!({"label": ["com.docker.swarm.task.id"], "name": ["web"]}));
+    assert_eq!(server.get(&path).await, json!([task]));
+    let wanted = filters(&json!({"name": ["web"]}));
     let requests = server.engine.requests();
     assert!(requests.last().unwrap().contains(&wanted), "{requests:?}");
 }
