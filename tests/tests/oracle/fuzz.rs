@@ -53,7 +53,7 @@ struct FuzzRun<'a> {
     statuses: BTreeMap<String, (usize, String)>,
 }
 
-fn seed() -> u32 {
+pub fn seed() -> u32 {
     let given = std::env::var("SKEP_FUZZ_SEED").ok();
     let seed = given.and_then(|text| text.parse().ok());
     seed.unwrap_or(SEED)

@@ -232,7 +232,12 @@ fn main() -> ExitCode {
         gate("inside_containers", inside_containers),
         gate("the_lists_are_up_to_date", lists).after_all(),
         slow("external_dns", resolver::compare),
-        slow("round_trips", round_trips::compare),
+        slow("round_trips_of_swarm_objects", |fixture| {
+            round_trips::compare(fixture, round_trips::SWARM_OBJECTS)
+        }),
+        slow("round_trips_of_containers", |fixture| {
+            round_trips::compare(fixture, round_trips::CONTAINERS)
+        }),
         slow("fuzz", fuzz::run),
         slow("schemathesis", fuzz::schemathesis),
     ];

@@ -1,74 +1,91 @@
-//! Inspects objects of each kind, and sends the results back through create and update, as management tools
-//! do. Each request must have the same outcome as in Swarm.
+//! Generates objects of each kind, inspects them, and sends the results back through create and update, as
+//! management tools do. Each request must have the same outcome as in Swarm. `SKEP_FUZZ_SEED` selects other
+//! objects.
+
+mod containers;
+mod options;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use skep_tests::until;
 
+use super::normalize::normalize;
+use super::random::Random;
 use super::side::Side;
-use super::{Fixture, SETTLE_TIMEOUT};
+use super::{Fixture, SETTLE_TIMEOUT, fuzz};
+use containers::Method;
 
-const NETWORKS: [&str; 4] = [
-    "-d overlay --attachable",
-    "-d overlay --internal --subnet 10.77.0.0/24 --gateway 10.77.0.9 --label a=b",
-    "-d overlay --opt com.docker.network.driver.mtu=1400 --ip-range 10.78.0.0/25 --subnet 10.78.0.0/24",
-    "-d bridge --scope swarm",
-];
-const SOCKET: &str = "--mount type=bind,source=/var/run/docker.sock,target=/var/run/docker.sock";
-const SERVICES: [&str; 4] = [
-    "",
-    "--network app --publish mode=host,target=80 --hostname {{.Task.Slot}} --dns 192.0.2.53",
-    "--secret sent --config sent --mount type=volume,target=/data --mount type=tmpfs,target=/run",
-    "--mode global --limit-memory 64m --health-cmd true --health-interval 1s --host db:192.0.2.9",
-];
-const CONTAINERS: [&str; 4] = [
-    "--network app",
-    "--network app --network-alias db --ip 10.79.0.99 --hostname box",
-    "--network app --publish 18099:80 --dns 192.0.2.53 --restart always",
-    "--network bridge",
-];
-
-/// What happened to each request.
+/// Describes each case, and what happened to its requests.
 type Outcomes = Vec<(String, Value)>;
+type Generator = fn(&Side, &mut Random, &mut Outcomes) -> Result<()>;
 
-pub fn compare(fixture: &Fixture) -> Result<()> {
+/// The kinds of objects, and how many of each are generated.
+type Kinds = &'static [(Generator, usize)];
+
+pub const SWARM_OBJECTS: Kinds = &[
+    (send_network, 12),
+    (send_payload, 6),
+    (send_node, 3),
+    (send_swarm, 3),
+    (send_service, 4),
+];
+pub const CONTAINERS: Kinds = &[(containers::send, 5)];
+
+const CREATE_SERVICE: &str =
+    "service create --detach --no-resolve-image --stop-grace-period 0s --endpoint-mode dnsrr";
+/// The objects that the generated ones refer to.
+const SET_UP: [&str; 6] = [
+    "network create -d overlay --attachable --subnet 10.79.0.0/24 app",
+    "network create -d overlay --attachable --subnet 10.80.0.0/24 back",
+    "network create plain",
+    "network create side",
+    "secret create kept files/one",
+    "config create kept files/one",
+];
+
+pub fn compare(fixture: &Fixture, kinds: Kinds) -> Result<()> {
+    let seed = fuzz::seed();
     let (swarm, skep) = fixture.both(|side| {
-        let mut outcomes = Outcomes::new();
-        let sent = send_all(side, &mut outcomes);
-        sent.and(side.clean()).map(|()| outcomes)
+        let sent = send_all(side, kinds, seed);
+        side.docker("rm --force --volumes sent committed")?;
+        side.docker("image rm committed")?;
+        let cleaned = side.clean();
+        side.docker("volume rm --force sent")?;
+        sent.and_then(|outcomes| cleaned.map(|()| outcomes))
     })?;
-    let different = Vec::from_iter(swarm.iter().zip(&skep).filter(|(swarm, skep)| swarm != skep));
-    ensure!(different.is_empty(), "Swarm, then Skep: {different:#?}");
+    let different = swarm.iter().zip(&skep).filter(|(swarm, skep)| swarm != skep);
+    let lines =
+        different.map(|((case, swarm), (_, skep))| format!("\n{case}\n  Swarm {swarm}\n  Skep  {skep}"));
+    let report = String::from_iter(lines);
+    ensure!(report.is_empty(), "SKEP_FUZZ_SEED={seed}:{report}");
     Ok(())
 }
 
-fn send_all(side: &Side, outcomes: &mut Outcomes) -> Result<()> {
-    for options in NETWORKS {
-        side.docker(&format!("network create {options} sent"))?.ok()?;
-        outcomes.push((format!("network {options}"), recreate_network(side)?));
-        side.docker("network rm sent")?;
+fn send_all(side: &Side, kinds: Kinds, seed: u32) -> Result<Outcomes> {
+    for line in SET_UP {
+        side.docker(line)?.ok()?;
     }
-    side.docker("network create -d overlay --attachable --subnet 10.79.0.0/24 app")?
+    side.docker(&format!(
+        "{CREATE_SERVICE} --name peer --network app --network back skep-test"
+    ))?
+    .ok()?;
+    // An image inherits the labels of its container.
+    let peer = running_task(side, "peer")?;
+    side.docker(&format!("commit --pause=false {peer} committed"))?
         .ok()?;
-    for kind in ["secret", "config"] {
-        post(
-            side,
-            &format!("/{kind}s/create"),
-            &json!({"Name": "sent", "Data": "eA=="}),
-        )?;
-        outcomes.push((kind.to_string(), update(side, &format!("/{kind}s/sent"))?));
+    side.docker("run --detach --name committed committed")?.ok()?;
+    let mut random = Random::new(seed.into());
+    let mut outcomes = Outcomes::new();
+    for &(send, count) in kinds {
+        for _ in 0..count {
+            send(side, &mut random, &mut outcomes)?;
+        }
     }
-    let node = side.docker("node ls --quiet")?.ok()?;
-    for path in ["/swarm".to_string(), format!("/nodes/{}", node.trim())] {
-        outcomes.push((path[..6].to_string(), update(side, &path)?));
-    }
-    for options in SERVICES.into_iter().chain([SOCKET]) {
-        outcomes.push((format!("service {options}"), send_service(side, options)?));
-    }
-    for options in CONTAINERS.into_iter().chain([SOCKET]) {
-        outcomes.push((format!("container {options}"), recreate_container(side, options)?));
-    }
-    Ok(())
+    let plain = side
+        .docker("ps --filter is-task=false --format {{.Names}}")?
+        .ok()?;
+    outcomes.push(("a container from a task's image".to_string(), json!(plain)));
+    Ok(outcomes)
 }
 
 fn get(side: &Side, path: &str) -> Result<Value> {
@@ -83,75 +100,168 @@ fn post(side: &Side, path: &str, body: &Value) -> Result<Value> {
     let reply = side.request("POST", path, body.as_deref())?;
     Ok(match reply.status {
         status @ ..300 => json!(status),
-        _ => json!(reply.body),
+        _ => json!(normalize(&reply.body)),
     })
 }
 
-/// Sends an object's spec back. Returns the outcome, and whether the spec is unchanged.
+/// Returns the members of an object that have changed, with both values.
+fn changes(before: &Value, after: &Value) -> Value {
+    let members = [before, after].into_iter().filter_map(Value::as_object);
+    let changed = members
+        .flat_map(|members| members.keys())
+        .filter(|&key| before[key] != after[key]);
+    let show = |key: &String| normalize(&format!("{} -> {}", before[key], after[key]));
+    changed.map(|key| (key.clone(), show(key))).collect()
+}
+
+/// Sends an object's spec back. Returns the outcome, and what changed.
 fn update(side: &Side, path: &str) -> Result<Value> {
-    let before = get(side, path)?;
-    let target = format!("{path}/update?version={}", before["Version"]["Index"]);
-    let outcome = post(side, &target, &before["Spec"])?;
-    Ok(json!([outcome, get(side, path)?["Spec"] == before["Spec"]]))
+    update_to(side, path, &get(side, path)?["Spec"])
 }
 
-fn recreate_network(side: &Side) -> Result<Value> {
-    let (before, _) = until("the network's subnet", SETTLE_TIMEOUT, || {
-        let network = get(side, "/networks/sent")?;
-        let is_allocated = network["Driver"] == "bridge" || network["IPAM"]["Config"][0].is_object();
-        Ok(is_allocated.then_some(network))
+/// Returns the outcome, and how the stored spec differs from `spec`.
+fn update_to(side: &Side, path: &str, spec: &Value) -> Result<Value> {
+    // The managers also change objects, and so their versions.
+    let (outcome, _) = until("an update in sequence", SETTLE_TIMEOUT, || {
+        let target = format!("{path}/update?version={}", get(side, path)?["Version"]["Index"]);
+        let outcome = post(side, &target, spec)?;
+        ensure!(!outcome.to_string().contains("out of sequence"), "{outcome}");
+        Ok(Some(outcome))
     })?;
-    side.docker("network rm sent")?.ok()?;
-    post(side, "/networks/create", &before)
+    Ok(json!([outcome, changes(spec, &get(side, path)?["Spec"])]))
 }
 
-/// Updates a service with its own spec, which must replace no task. Then creates it again from that spec.
-fn send_service(side: &Side, options: &str) -> Result<Value> {
-    let create = "service create --detach --no-resolve-image --stop-grace-period 0s --endpoint-mode dnsrr";
-    side.docker(&format!("{create} --name sent {options} skep-test"))?
-        .ok()?;
-    let running_task = || {
-        let running = until("a running task", SETTLE_TIMEOUT, || {
-            let tasks = side
-                .docker("service ps sent --format '{{.ID}} {{.CurrentState}}'")?
-                .ok()?;
-            let task = tasks.lines().find(|task| task.contains("Running"));
-            Ok(task.and_then(|task| task.split(' ').next()).map(str::to_string))
-        });
-        running.map(|(task, _)| task).with_context(|| options.to_string())
+/// Creates a network again from its inspected form.
+fn send_network(side: &Side, random: &mut Random, outcomes: &mut Outcomes) -> Result<()> {
+    let (driver, groups) = if random.chance(80) {
+        ("overlay", options::OVERLAYS)
+    } else {
+        ("bridge --scope swarm", options::BRIDGES)
     };
-    let first = running_task()?;
-    let updated = update(side, "/services/sent")?;
-    let is_kept = running_task()? == first;
-    let spec = get(side, "/services/sent")?["Spec"].take();
-    side.docker("service rm sent")?.ok()?;
-    let created = post(side, "/services/create", &spec)?;
-    running_task()?;
-    side.docker("service rm sent")?.ok()?;
-    Ok(json!([updated, is_kept, created]))
+    let case = format!(
+        "network create -d {driver} {}",
+        options::generate(random, groups).join(" ")
+    );
+    side.docker(&format!("{case} sent"))?.ok()?;
+    let take = || {
+        let (mut network, _) = until("the network's subnet", SETTLE_TIMEOUT, || {
+            let network = get(side, "/networks/sent")?;
+            let is_allocated =
+                network["Options"]["com.docker.network.driver.overlay.vxlanid_list"].is_string();
+            Ok((is_allocated || network["Driver"] == "bridge").then_some(network))
+        })?;
+        side.docker("network rm sent")?.ok()?;
+        network["Created"].take();
+        anyhow::Ok(network)
+    };
+    let before = take().context(case.clone())?;
+    let created = post(side, "/networks/create", &before)?;
+    let changed = (created == 201).then(take).transpose().context(case.clone())?;
+    outcomes.push((
+        case,
+        json!([created, changed.map(|after| changes(&before, &after))]),
+    ));
+    Ok(())
 }
 
-/// Replaces a container by one with its inspected settings. Then connects that one again in the same way.
-fn recreate_container(side: &Side, options: &str) -> Result<Value> {
-    side.docker(&format!("run --detach --name sent {options} skep-test"))?
+/// Updates a secret or config with its own spec, and then creates it again from that spec.
+fn send_payload(side: &Side, random: &mut Random, outcomes: &mut Outcomes) -> Result<()> {
+    let kind = random.choose(&["secret", "config"]);
+    let case = format!(
+        "{kind} create {}",
+        options::generate(random, options::PAYLOADS).join(" ")
+    );
+    side.docker(&format!("{case} sent files/one"))?.ok()?;
+    let path = format!("/{kind}s/sent");
+    let updated = update(side, &path)?;
+    let before = get(side, &path)?["Spec"].take();
+    side.docker(&format!("{kind} rm sent"))?.ok()?;
+    let mut spec = before.clone();
+    if *kind == "secret" {
+        spec["Data"] = json!("eA==");
+    }
+    let created = post(side, &format!("/{kind}s/create"), &spec)?;
+    let changed = changes(&before, &get(side, &path)?["Spec"]);
+    side.docker(&format!("{kind} rm sent"))?.ok()?;
+    outcomes.push((case, json!([updated, created, changed])));
+    Ok(())
+}
+
+fn send_node(side: &Side, random: &mut Random, outcomes: &mut Outcomes) -> Result<()> {
+    let node = side.docker("info --format {{.Swarm.NodeID}}")?.ok()?;
+    let case = format!(
+        "node update {}",
+        options::generate(random, options::NODES).join(" ")
+    );
+    let outcome = send_and_restore(side, &format!("/nodes/{node}"), &format!("{case} {node}"))?;
+    outcomes.push((case, outcome));
+    Ok(())
+}
+
+fn send_swarm(side: &Side, random: &mut Random, outcomes: &mut Outcomes) -> Result<()> {
+    let options = options::generate(random, options::SWARMS).join(" ");
+    let case = format!("swarm update --autolock=false {options}");
+    outcomes.push((case.clone(), send_and_restore(side, "/swarm", &case)?));
+    Ok(())
+}
+
+/// Changes an object with a command, and sends back first its new spec and then its old one.
+fn send_and_restore(side: &Side, path: &str, command: &str) -> Result<Value> {
+    let old = get(side, path)?["Spec"].take();
+    side.docker(command)?.ok()?;
+    Ok(json!([update(side, path)?, update_to(side, path, &old)?]))
+}
+
+/// Updates a service with its own spec, which must replace no task. Duplicates the container of its task. Then
+/// creates the service again from its spec.
+fn send_service(side: &Side, random: &mut Random, outcomes: &mut Outcomes) -> Result<()> {
+    let options = options::generate(random, options::SERVICES).join(" ");
+    let case = format!("service {options}");
+    let outcome = send_service_with(side, &options).context(case.clone())?;
+    outcomes.push((case, outcome));
+    Ok(())
+}
+
+fn send_service_with(side: &Side, options: &str) -> Result<Value> {
+    side.docker(&format!("{CREATE_SERVICE} --name sent {options} skep-test"))?
         .ok()?;
-    let mut old = get(side, "/containers/sent/json")?;
-    side.docker("rm --force sent")?.ok()?;
-    let endpoints = old["NetworkSettings"]["Networks"].take();
-    let (network, endpoint) = endpoints
-        .as_object()
-        .and_then(|all| all.iter().next())
-        .context("no endpoint")?;
-    let mut body = old["Config"].take();
-    body["HostConfig"] = old["HostConfig"].take();
-    body["NetworkingConfig"] = json!({"EndpointsConfig": endpoints});
-    let created = post(side, "/containers/create?name=sent", &body)?;
-    let started = post(side, "/containers/sent/start", &Value::Null)?;
-    side.docker("stop --time 0 sent")?;
-    side.docker(&format!("network disconnect {network} sent"))?;
-    let connect = json!({"Container": "sent", "EndpointConfig": endpoint});
-    let connected = post(side, &format!("/networks/{network}/connect"), &connect)?;
-    let restarted = post(side, "/containers/sent/start", &Value::Null)?;
-    side.docker("rm --force sent")?;
-    Ok(json!([created, started, connected, restarted]))
+    let first = running_task(side, "sent")?;
+    let updated = update(side, "/services/sent")?;
+    let is_kept = running_task(side, "sent")? == first;
+    let spec = get(side, "/services/sent")?["Spec"].take();
+    let container = get(side, &format!("/containers/{first}/json"))?;
+    remove_service(side)?;
+    let mut copied = containers::copy(side, &container, Method::ConnectOthers)?;
+    // Skep removes its additions to a task's container.
+    copied.get_mut("changed").map(Value::take);
+    side.docker("rm --force --volumes sent")?;
+    let created = post(side, "/services/create", &spec)?;
+    running_task(side, "sent")?;
+    let changed = changes(&spec, &get(side, "/services/sent")?["Spec"]);
+    remove_service(side)?;
+    Ok(json!({"updated": updated, "kept": is_kept, "copied": copied, "created": created, "changed": changed}))
+}
+
+/// Waits for a running task, and returns its container's id.
+fn running_task(side: &Side, service: &str) -> Result<String> {
+    let path = format!(r#"/tasks?filters={{"service":["{service}"],"desired-state":["running"]}}"#);
+    let running = until("a running task", SETTLE_TIMEOUT, || {
+        let tasks = get(side, &path)?;
+        let status = &tasks[0]["Status"];
+        ensure!(status["State"] == "running", "{status}");
+        Ok(status["ContainerStatus"]["ContainerID"]
+            .as_str()
+            .map(str::to_string))
+    });
+    running.map(|(container, _)| container)
+}
+
+/// Removes the service `sent`, and waits until its ports are free.
+fn remove_service(side: &Side) -> Result<()> {
+    side.docker("service rm sent")?.ok()?;
+    until("the removal of the containers", SETTLE_TIMEOUT, || {
+        let left = side.docker("ps --all --quiet --filter label=com.docker.swarm.service.name=sent")?;
+        Ok(left.ok()?.is_empty().then_some(()))
+    })
+    .map(drop)
 }
