@@ -1,8 +1,11 @@
 //! Replays the API calls with which Dokploy, CapRover and Portainer build, deploy and recreate. None of them
 //! is in a package, so these tests send the same kinds of requests in the same order.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use skep_tests::session::SessionKind;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Node, http, swarm, until};
 
@@ -14,6 +17,7 @@ use crate::updates::wait_for_status;
 pub const TESTS: &[Test<Fixture>] = &[
     slow("dokploy_deploys_prunes_and_rolls_back", dokploy_application),
     slow("dokploy_rebuilds_a_database", dokploy_database),
+    slow("dokploy_connects_its_proxy_to_projects", dokploy_proxy),
     slow("caprover_deploys_and_rolls_back", caprover),
     slow("portainer_recreates_a_container", portainer),
 ];
@@ -163,8 +167,67 @@ fn dokploy_database(fixture: &Fixture) -> Result<()> {
     .map(drop)
 }
 
+/// Dokploy's proxy is a plain container with published ports, which is connected to the network of each isolated
+/// project. The names of these networks sort first, so Docker prefers them for the default route.
+fn dokploy_proxy(fixture: &Fixture) -> Result<()> {
+    const PORT: u16 = 18_093;
+    /// Longer than the time for which Skep forwards a port that a bridge has taken.
+    const HANDOVER: Duration = Duration::from_secs(12);
+    let node = fixture.node(1);
+    let docker = |line: &str| node.docker_ok(&Vec::from_iter(line.split(' ')));
+    let client = &fixture.cluster.client;
+    let target = format!("{}:{PORT}", node.address());
+    let url = format!("http://{target}/");
+    let wait_until_served = || {
+        until("the port", DEFAULT_TIMEOUT, || {
+            Ok(client.get(&url, 1)?[0].ok.then_some(()))
+        })
+    };
+    for name in [NETWORK, "a-stack", "b-stack"] {
+        docker(&format!("network create --driver=overlay --attachable {name}"))?;
+    }
+    docker("network create a-project")?;
+    docker(&format!(
+        "run --detach --name=proxy --network={NETWORK} --publish={PORT}:80 skep-test"
+    ))?;
+    wait_until_served()?;
+
+    let interval = Duration::from_millis(50);
+    let open = || client.start_sessions(&target, SessionKind::Echo, 2, 5 * DEFAULT_TIMEOUT, interval);
+    let load = client.start_get(&url, 100_000, interval, Duration::from_secs(10))?;
+    let first = open()?;
+    docker("network connect a-stack proxy")?;
+    let second = open()?;
+    docker("network disconnect a-stack proxy")?;
+    docker("network connect a-project proxy")?;
+    std::thread::sleep(HANDOVER);
+    let failed = Vec::from_iter(load.stop()?.into_iter().filter(|reply| !reply.ok));
+    ensure!(failed.is_empty(), "{} failed: {failed:?}", failed.len());
+    for sessions in [first.stop()?, second.stop()?] {
+        ensure!(sessions.iter().all(|session| session.ok), "{sessions:?}");
+    }
+
+    // The port also works after the container has lost each network with its default route.
+    docker("network disconnect a-project proxy")?;
+    wait_until_served()?;
+    docker("network connect b-stack proxy")?;
+    docker(&format!("network disconnect {NETWORK} proxy"))?;
+    wait_until_served()?;
+    docker(&format!("network connect {NETWORK} proxy"))?;
+    wait_until_served()?;
+    docker("restart proxy")?;
+    wait_until_served()?;
+    docker("rm --force proxy")?;
+    for name in [NETWORK, "a-stack", "b-stack", "a-project"] {
+        until("the removal of the network", DEFAULT_TIMEOUT, || {
+            docker(&format!("network rm {name}")).map(Some)
+        })?;
+    }
+    Ok(())
+}
+
 /// CapRover numbers its builds. It edits the inspected spec, adds fields that Docker does not know, and prunes
-/// containers after each update.
+/// containers after each update. It removes old images by id, without force.
 fn caprover(fixture: &Fixture) -> Result<()> {
     const NAME: &str = "srv-captain--blog";
     with_network(fixture, NAME, |manager| {
@@ -186,6 +249,27 @@ fn caprover(fixture: &Fixture) -> Result<()> {
             wait_for_status(fixture, NAME, "completed")?;
             manager.docker_ok(&["container", "prune", "--force", "--filter=label=local=web"])?;
         }
+        let id = |version| {
+            anyhow::Ok(get(manager, &format!("/images/img-captain-blog:{version}/json"))?["Id"].take())
+        };
+        let remove = |id: &Value| {
+            call(
+                manager,
+                "DELETE",
+                &format!("/images/{}", id.as_str().context("no id")?),
+                &Value::Null,
+            )
+        };
+        for used in [id(1)?, json!("img-captain-blog:1")] {
+            let error = remove(&used).err().context("an image in use was removed")?;
+            ensure!(error.to_string().contains("conflict"), "{error}");
+        }
+        let old = id(2)?;
+        until("the removal of the old build", DEFAULT_TIMEOUT, || {
+            manager.docker_ok(&["container", "prune", "--force", "--filter=label=local=web"])?;
+            remove(&old).map(Some)
+        })?;
+        ensure!(id(1).is_ok() && id(2).is_err());
         Ok(())
     })
 }
