@@ -5,15 +5,21 @@ use skep_tests::flows::FlowStream;
 use skep_tests::network::{CLIENT_ADDRESS, OUTSIDE_ADDRESS};
 use skep_tests::suite::{Test, slow};
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::until;
+use skep_tests::{until, workspace};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[slow(
-    "default_egress_rules_limit_a_service_without_a_label",
-    default_egress_rules_limit_a_service_without_a_label,
-)];
+pub const TESTS: &[Test<Fixture>] = &[
+    slow(
+        "default_egress_rules_limit_a_service_without_a_label",
+        default_egress_rules_limit_a_service_without_a_label,
+    ),
+    slow(
+        "the_guides_default_egress_closes_only_metadata",
+        the_guides_default_egress_closes_only_metadata,
+    ),
+];
 
 const SERVICE: &str = "unlabelled";
 /// The port of a server on the test's client.
@@ -80,4 +86,50 @@ fn check(fixture: &Fixture) -> Result<()> {
     fixture.docker(&[&update[..], &["skep.network.egress=all", SERVICE]].concat())?;
     fixture.node(1).wait_until_all_applied()?;
     allowed(&public)
+}
+
+/// The service is only on the ingress network.
+fn the_guides_default_egress_closes_only_metadata(fixture: &Fixture) -> Result<()> {
+    let guide = std::fs::read_to_string(workspace().join("docs/guides/egress.md"))?;
+    let line = guide.lines().find_map(|line| line.strip_suffix("# enforce"));
+    let words = line
+        .context("no command in the guide")?
+        .split_whitespace()
+        .skip(4);
+    let rules = Vec::from_iter(words.map(|word| word.trim_matches('\'')));
+    fixture.node(1).skep(&["metrics", "on"])?;
+    let checked = set_default(fixture, &rules).and_then(|()| check_published(fixture));
+    let reset = set_default(fixture, &["all"]);
+    fixture.node(1).skep(&["metrics", "off"])?;
+    checked
+        .and(reset)
+        .and(swarm::remove(&fixture.cluster, &[SERVICE]))
+}
+
+fn check_published(fixture: &Fixture) -> Result<()> {
+    let create = ["service", "create", "--quiet", "--detach", "--name", SERVICE];
+    fixture.docker(&[&create[..], &["-p", "8403:80", "skep-test"]].concat())?;
+    swarm::wait_for_replicas(fixture.node(1), SERVICE, "1/1", DEFAULT_TIMEOUT)?;
+    let task = swarm::containers(&fixture.cluster, SERVICE)?
+        .pop()
+        .context("no task")?;
+    let outside = &fixture.cluster.client;
+    let _server = outside.start(&["serve", "--port", PORT])?;
+    until("the outside server", DEFAULT_TIMEOUT, || {
+        expect(fixture, &task, &OUTSIDE_ADDRESS.to_string(), "").map(Some)
+    })?;
+    expect(fixture, &task, "169.254.169.254", "refused")?;
+    let mut urls = vec!["http://169.254.1.53:7946/targets".to_string()];
+    for node in &fixture.cluster.nodes {
+        outside.get(&format!("http://{}:8403/", node.address()), 1)?[0].server_info()?;
+        urls.push(format!("http://{}:7946/metrics", node.address()));
+    }
+    for url in urls {
+        let wget = ["exec", &task.id, "wget", "-qO", "/dev/null", &url];
+        until(&url, DEFAULT_TIMEOUT, || {
+            fixture.node(task.node).engine(&wget)?.ok().map(Some)
+        })?;
+    }
+    set_default(fixture, &["none"])?;
+    expect(fixture, &task, &OUTSIDE_ADDRESS.to_string(), "refused")
 }

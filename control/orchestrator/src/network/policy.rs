@@ -15,7 +15,7 @@ use crate::gateway::{is_gateway, stack_of};
 use crate::labels;
 use crate::network::allow_list::AllowLists;
 use crate::network::unmatched_peers;
-use crate::state::{By, ClusterState, has_ended, networks_of};
+use crate::state::{By, ClusterState, has_ended, networks_of, uses_ingress};
 
 /// The max number of rules in the swarm. The data plane has space for all of them on one node.
 pub(super) const MAX_RULES: usize = 16_384;
@@ -85,7 +85,12 @@ pub(super) fn why_unenforceable(state: &ClusterState, spec: &ServiceSpec) -> Opt
         ));
     }
     let networks = networks_of(spec);
-    if networks.is_empty() {
+    // A port in the routing mesh puts the tasks on the ingress network instead of Docker's bridge.
+    let is_on_ingress = spec
+        .endpoint
+        .as_ref()
+        .is_some_and(|endpoint| uses_ingress(&endpoint.ports));
+    if networks.is_empty() && !is_on_ingress {
         return Some("the service is on no overlay network; add one".to_string());
     }
     for target in networks.iter().map(|network| &network.target) {

@@ -143,6 +143,27 @@ fn an_enforced_default_has_no_silent_exceptions() {
 }
 
 #[test]
+fn the_default_applies_to_a_service_that_is_only_on_the_ingress_network() {
+    let mut world = world();
+    assert_eq!(set_default(&mut world, RULES, false), Ok(()));
+    let with_port = |mode: PublishMode| {
+        let port = PortConfig {
+            target_port: 80,
+            publish_mode: mode.into(),
+            ..PortConfig::default()
+        };
+        let mut spec = service_spec("published", 1);
+        spec.endpoint.get_or_insert_default().ports = vec![port];
+        create(spec)
+    };
+    let error = try_apply(&mut world, with_port(PublishMode::Host)).unwrap_err();
+    assert!(error.contains("no overlay network"), "{error}");
+    assert_eq!(try_apply(&mut world, with_port(PublishMode::Ingress)), Ok(()));
+    world.settle();
+    assert!(rules(&world, "published").is_some());
+}
+
+#[test]
 fn the_default_counts_once_for_all_services() {
     let mut world = world();
     let addresses = (0..1024).map(|at| format!("10.0.{}.{}", at >> 8, at & 255));
