@@ -28,6 +28,7 @@ mod exited_containers;
 pub mod gwbridge;
 pub mod image_pull;
 mod info;
+pub mod masquerade;
 pub mod networks;
 pub mod shared_pulls;
 pub mod volumes;

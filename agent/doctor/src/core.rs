@@ -1,6 +1,7 @@
 //! The checks of `skep doctor`: pure functions that turn facts into findings. Each file holds its own limits,
 //! texts and remedies.
 //!
+//! - [`docker_rules`]: whether Docker's bridges still have their NAT rules.
 //! - [`engine`]: Docker's version and settings.
 //! - [`host`]: kernel, file systems, disks, time, routes, ports in use, the node's certificate.
 //! - [`firewall`]: closed ports, `DOCKER-USER`, mixed variants of iptables.
@@ -10,6 +11,7 @@
 //! - [`iptables`], [`nft`]: parse a firewall's rules.
 //! - [`report`]: the output.
 
+pub mod docker_rules;
 pub mod engine;
 pub(crate) mod firewall;
 pub(crate) mod firewall_mesh;

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 pub mod core;
 pub mod io;
 
-use self::core::{engine, firewall, host, report};
+use self::core::{docker_rules, engine, firewall, host, report};
 
 /// A check that takes longer than this prints a progress message.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
@@ -82,7 +82,16 @@ async fn run_checks(options: &Options) -> anyhow::Result<Vec<Finding>> {
         with_progress("the agent", fetch_agent_report(options.pre)),
         with_progress("the Docker Engine", engine.info())
     );
-    let (agent_report, mut found) = agent_report?;
+    let (mut agent_report, mut found) = agent_report?;
+    // The agent's result may be half a minute old. `firewall_facts` reports rules that cannot be read.
+    if info.is_ok()
+        && let Ok(problem) = io::docker_rules::find_problem(&engine).await
+    {
+        agent_report
+            .findings
+            .retain(|finding| finding.id != docker_rules::ID);
+        found.extend(problem.map(docker_rules::finding));
+    }
     let member = agent_report.member.as_ref();
     match &info {
         Ok(info) => {

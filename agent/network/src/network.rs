@@ -72,6 +72,8 @@ pub(crate) struct NetworkReports {
     pub other_addresses: watch::Receiver<Option<Vec<Address>>>,
     pub connectivity: watch::Receiver<Arc<tester::ConnectivityReport>>,
     pub gateway_counters: watch::Receiver<GatewayStats>,
+    pub unreachable_services: watch::Receiver<BTreeMap<String, u32>>,
+    pub address_conflicts: watch::Receiver<BTreeMap<u32, String>>,
 }
 
 #[derive(Debug)]
@@ -193,6 +195,16 @@ impl Network {
     /// The request counters of this node's gateway.
     pub fn gateway_counters(&self) -> watch::Receiver<GatewayStats> {
         self.reports.gateway_counters.clone()
+    }
+
+    /// The value of [`skep_model::NodeDescription::unreachable_services`].
+    pub fn unreachable_services(&self) -> watch::Receiver<BTreeMap<String, u32>> {
+        self.reports.unreachable_services.clone()
+    }
+
+    /// The value of [`skep_model::NodeDescription::address_conflicts`].
+    pub fn address_conflicts(&self) -> watch::Receiver<BTreeMap<u32, String>> {
+        self.reports.address_conflicts.clone()
     }
 
     /// The state of this node's tunnel for encrypted networks.

@@ -38,7 +38,7 @@ use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
 use crate::floating_ip::io::failover_actions::NodeSink;
 use crate::floating_ip::io::provider_hook::Hook;
 use crate::floating_ip::io::raw_socket::RawSocket;
-use crate::floating_ip::io::{dsr_check, provider, router_check};
+use crate::floating_ip::io::{conflict_check, dsr_check, provider, router_check};
 use crate::flows::io::cleanup;
 use crate::flows::io::monitor::FlowMonitor;
 use crate::flows::io::recorder::{self, RecorderHandle};
@@ -371,7 +371,7 @@ impl Startup {
         }
     }
 
-    /// Starts the connectivity tests and the gateway's socket, and collects the channels of all reports.
+    /// Starts the checks of the network and the gateway's socket, and collects the channels of all reports.
     fn start_reporters(&mut self, probe: &Probe, tunnel: &TunnelHandle) -> NetworkReports {
         let connectivity = self.spawn_with(|this, report| {
             tester::run(tester::Setup {
@@ -387,11 +387,16 @@ impl Startup {
                 report,
             })
         });
-        let gateway_counters = self.spawn_with(|this, counters| {
-            gateway_socket::run(
-                this.config.gateway.clone(),
-                this.sinks.gateway.subscribe(),
-                counters,
+        let gateway = gateway_socket::Outputs::default();
+        let (files, feed) = (self.config.gateway.clone(), self.sinks.gateway.subscribe());
+        self.spawn(gateway_socket::run(files, feed, gateway.clone()));
+        let address_conflicts = self.spawn_with(|this, conflicts| {
+            let local = this.sinks.local_floating_ips.subscribe();
+            conflict_check::run(
+                this.config.self_index,
+                local,
+                probe.lease_statuses.clone(),
+                conflicts,
             )
         });
         NetworkReports {
@@ -403,7 +408,9 @@ impl Startup {
             mtu: self.sinks.mtu.subscribe(),
             other_addresses: self.sinks.other_addresses.subscribe(),
             connectivity,
-            gateway_counters,
+            gateway_counters: gateway.stats.subscribe(),
+            unreachable_services: gateway.unreachable.subscribe(),
+            address_conflicts,
         }
     }
 

@@ -24,6 +24,7 @@ use crate::{reconciler, session};
 mod anycast;
 mod attachment_state;
 mod attachment_sync;
+mod docker_rules;
 mod engine_description;
 mod kept_network;
 mod manager_discovery;
@@ -182,6 +183,7 @@ impl Member {
             self.spawn(health::watch_disks(context.host_context(), move |disk| {
                 reporter.update(|self_report| self_report.full_disk = disk);
             }));
+            self.spawn(docker_rules::run(engine.clone(), channels.reporter()));
         } else {
             self.spawn(network::apply_nothing(desired.clone(), channels.applied.clone()));
         }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use skep_model::api::gateway::{BackendInfo, ExposedServiceInfo, GatewayInfo, HostInfo};
-use skep_model::gateway::no_network_error;
 use skep_model::{ExposedServiceAssignment, HostResolution, ServiceSpec, Task, v4};
 use skep_orchestrator::gateway::routes;
 use skep_orchestrator::state::{ClusterState, serves};
@@ -61,11 +60,6 @@ fn service_info(service: &ExposedServiceAssignment, tasks: &[&Task]) -> ExposedS
         task_id: task.task_id.clone(),
         address: task.address.ip(),
     });
-    let error = match &service.on_host {
-        Some(on_host) => on_host.error.clone(),
-        None if service.network_id.is_empty() => no_network_error(&service.name),
-        None => String::new(),
-    };
     ExposedServiceInfo {
         id: service.service_id.clone(),
         name: service.name.clone(),
@@ -75,7 +69,7 @@ fn service_info(service: &ExposedServiceAssignment, tasks: &[&Task]) -> ExposedS
         bound_middlewares: service.bound_middlewares.clone(),
         bound_load_balancers: service.bound_load_balancers.clone(),
         tasks: on_overlay.chain(on_host).collect(),
-        error,
+        error: service.error(),
     }
 }
 

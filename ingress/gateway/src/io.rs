@@ -5,6 +5,7 @@
 //! supervisor does nothing else, since it cannot be replaced while the container runs. A request passes
 //! through `limits`, `accept`, `tls`, `connection`, `proxy`, `task_selection`, `upstream_connections` and
 //! `access_log`, in this order. `memory_budget` and `body_tracker` limit the memory for clients.
+//! `reachability` finds the services that accept no connections.
 
 mod accept;
 mod access_log;
@@ -19,6 +20,7 @@ mod memory_budget;
 mod password_queue;
 mod proxy;
 mod proxy_protocol;
+mod reachability;
 mod socket_handover;
 mod subrequest;
 pub mod supervisor;

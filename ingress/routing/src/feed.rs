@@ -140,6 +140,9 @@ pub struct GatewayMessage {
     /// The request counters since the last report. A router can appear several times.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub counted: Vec<RouterCounts>,
+    /// The services of which no task accepts connections, by name, each with the port. `None` means no change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreachable: Option<BTreeMap<String, u16>>,
 }
 
 /// The request counters of one router.

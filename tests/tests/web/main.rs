@@ -17,6 +17,7 @@ mod policy;
 mod policy_audit;
 mod policy_bypasses;
 mod routes;
+mod status;
 mod traefik_stacks;
 mod updates_under_load;
 
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         dashboard_api::TESTS,
         fail_closed::TESTS,
         examples::TESTS,
+        status::TESTS,
         fixture::TESTS,
     ]
     .concat();

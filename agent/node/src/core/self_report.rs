@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_doctor::core::docker_rules;
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
@@ -38,6 +39,8 @@ pub enum Component {
     Connectivity,
     /// The routes for BGP cannot be updated.
     Anycast,
+    /// Docker's firewall rules are gone.
+    DockerRules,
 }
 
 impl Component {
@@ -67,6 +70,7 @@ impl Component {
                     "ip route show table 7946",
                 ),
             )),
+            Component::DockerRules => Some((docker_rules::ID, docker_rules::advice())),
             _ => None,
         }
     }
@@ -98,6 +102,10 @@ pub struct SelfReport {
     pub unenforced: Option<Unenforced>,
     /// See [`NodeDescription::paused_tasks`].
     pub paused_tasks: Vec<String>,
+    /// See [`NodeDescription::unreachable_services`].
+    pub unreachable_services: BTreeMap<String, u32>,
+    /// See [`NodeDescription::address_conflicts`].
+    pub address_conflicts: BTreeMap<u32, String>,
     /// See [`NodeStatus::lacks_engine`].
     pub lacks_engine: bool,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
@@ -165,6 +173,8 @@ impl SelfReport {
                 full_disk: self.full_disk.clone(),
                 unenforced: self.current_unenforced(),
                 paused_tasks: self.paused_tasks.clone(),
+                unreachable_services: self.unreachable_services.clone(),
+                address_conflicts: self.address_conflicts.clone(),
                 agent_version: env!("CARGO_PKG_VERSION").to_string(),
                 ..engine
             }),

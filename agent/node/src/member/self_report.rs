@@ -62,6 +62,8 @@ pub async fn run(
             if let Some(addresses) = changes.read(network.other_addresses()) {
                 self_report.other_addresses = addresses;
             }
+            self_report.unreachable_services = changes.read(network.unreachable_services());
+            self_report.address_conflicts = changes.read(network.address_conflicts());
             self_report.tunnel_keys = changes.read(network.tunnel()).keys;
             self_report.provider = network.provider().map(|statuses| ProviderReport {
                 addresses: changes.read(statuses),

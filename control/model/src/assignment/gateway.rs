@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::address::Address;
+use crate::gateway::no_network_error;
 use crate::id::{NetworkId, SecretOrConfigId, ServiceId, TaskId};
 use crate::json::Labels;
 
@@ -55,6 +56,17 @@ pub struct ExposedServiceAssignment {
     /// Like `bound_middlewares`, but for the names of load balancers.
     #[prost(string, repeated, tag = "9")]
     pub bound_load_balancers: Vec<String>,
+}
+
+impl ExposedServiceAssignment {
+    /// Why no gateway can reach the service, for users. Empty if the spec gives no reason.
+    pub fn error(&self) -> String {
+        match &self.on_host {
+            Some(on_host) => on_host.error.clone(),
+            None if self.network_id.is_empty() => no_network_error(&self.name),
+            None => String::new(),
+        }
+    }
 }
 
 /// The services or containers that a host name in a label resolves to.

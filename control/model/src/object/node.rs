@@ -1,5 +1,7 @@
 //! The record of a node, and the node's description of itself.
 
+use std::collections::BTreeMap;
+
 use prost::{Enumeration, Message};
 
 use super::Meta;
@@ -206,6 +208,13 @@ pub struct NodeDescription {
     /// The tasks whose containers a user has paused. At most [`Self::MAX_PAUSED_TASKS`].
     #[prost(string, repeated, tag = "23")]
     pub paused_tasks: Vec<String>,
+    /// The services to which the node's gateway cannot connect, by name, each with the port that it tries. At
+    /// most [`Self::MAX_UNREACHABLE_SERVICES`].
+    #[prost(btree_map = "string, uint32", tag = "30")]
+    pub unreachable_services: BTreeMap<String, u32>,
+    /// The MAC addresses of other hosts that answer for the node's floating IPs, by the index of the address.
+    #[prost(btree_map = "uint32, string", tag = "31")]
+    pub address_conflicts: BTreeMap<u32, String>,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
@@ -215,6 +224,8 @@ impl NodeDescription {
     pub const MAX_OTHER_ADDRESSES: usize = 32;
     /// The limit keeps the description small.
     pub const MAX_PAUSED_TASKS: usize = 100;
+    /// The limit keeps the description small.
+    pub const MAX_UNREACHABLE_SERVICES: usize = 100;
 }
 
 /// The parts of the swarm's network configuration that do not work on a node.

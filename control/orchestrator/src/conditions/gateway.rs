@@ -1,14 +1,18 @@
 //! The conditions of the gateway's routes and certificates.
 
-use skep_model::Timestamp;
+use std::collections::BTreeMap;
+
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
+use skep_model::{NodeState, Timestamp};
 
 use super::backends::without_task;
 use super::evidence::{Certificate, Evidence};
+use super::slots::log_advice;
 use crate::gateway::{gateway, has_skep_route};
-use crate::state::ClusterState;
+use crate::state::{ClusterState, node_name};
+use crate::swarm_summary::members;
 
 /// A certificate is reported when less than `1 / CERT_LIFETIME_DIVISOR` of its lifetime remains. Renewal
 /// starts when a third remains.
@@ -18,26 +22,57 @@ pub const CERT_WARN_SECS: i64 = 14 * DAY;
 const DAY: i64 = 24 * 3600;
 const LIST_CERTIFICATES: &str = "skep gateway certificate ls";
 
-/// A route needs a task of the gateway, and a task of its own service.
+/// A route needs a task of the gateway, and a task of its own service that accepts connections.
 pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
     let no_gateway_task = gateway(state).and_then(|gateway| without_task(state, gateway, now));
-    let all = evidence.routes.iter().map(|(service, errors)| {
-        let finding = errors.first().map(|error| {
+    let mut unreachable = unreachable_services(state);
+    let mut first_errors = BTreeMap::from_iter(unreachable.keys().map(|service| (*service, None)));
+    for (service, errors) in &evidence.routes {
+        first_errors.insert(service, errors.first());
+    }
+    let all = first_errors.into_iter().map(|(service, error)| {
+        let finding = error.map(|error| {
             let text = format!("service {service}: {error}");
             Finding::warning("gateway-route", text, Advice::run("skep gateway ls"))
         });
         let no_backend = || without_task(state, state.service_named(service)?, now);
-        let condition = match no_gateway_task.clone().or_else(no_backend) {
+        match no_gateway_task.clone().or_else(no_backend) {
             Some(cause) if finding.is_none() => Condition {
                 object: service.clone(),
                 ..cause
             },
-            _ => Condition::working(service, now),
-        };
-        condition.with_findings(finding, now)
+            _ => Condition::working(service, now).with_findings(unreachable.remove(service).or(finding), now),
+        }
     });
     all.chain(routes_without_gateway(state, now)).collect()
+}
+
+/// Reports the services to which a gateway cannot connect, by name. Such a service may have no router of its
+/// own, because a router can name the load balancer of another service.
+fn unreachable_services(state: &ClusterState) -> BTreeMap<&String, Finding> {
+    let mut reports: BTreeMap<&String, (u32, Vec<&str>)> = BTreeMap::new();
+    for node in members(state).filter(|node| node.state() == NodeState::Ready) {
+        for (service, port) in node.description.iter().flat_map(|one| &one.unreachable_services) {
+            let (_, nodes) = reports.entry(service).or_insert((*port, Vec::new()));
+            nodes.push(node_name(node));
+        }
+    }
+    reports.retain(|service, _| gateway(state).is_some() && state.service_named(service).is_some());
+    let findings = reports.into_iter().map(|(service, (port, nodes))| {
+        let gateways = match nodes[..] {
+            [node] => format!("the gateway on {node}"),
+            _ => format!("the gateway on {} nodes", nodes.len()),
+        };
+        let text = format!(
+            "requests to service {service} fail: no task accepts connections from {gateways} on port {port}"
+        );
+        let explanation = "correct the port in the service's labels, or make the tasks listen on it at all \
+                           addresses. Their log may name the port";
+        let advice = Advice::new(explanation, log_advice(service).command);
+        (service, Finding::error("gateway-route", text, advice))
+    });
+    findings.collect()
 }
 
 fn routes_without_gateway(state: &ClusterState, now: Timestamp) -> Vec<Condition> {

@@ -163,6 +163,7 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
         }
         return Condition::working(&ip, now)
             .with_findings(holder.lacks_majority.then(|| no_majority(&ip, node)), now)
+            .with_findings(node.and_then(|node| second_host(address, &ip, node)), now)
             .with_findings(provider_failed(state, address, holder.node), now);
     }
     if evidence.floating_ip_conflicts.contains(&address.index) {
@@ -207,6 +208,27 @@ fn conflict(address: &FloatingIp, ip: &str) -> Finding {
         text,
         Advice::new(explanation, "skep floating-ip ls"),
     )
+}
+
+/// Reports a host that answers for an address besides its holder.
+fn second_host(address: &FloatingIp, ip: &str, holder: &Node) -> Option<Finding> {
+    let mac = holder
+        .description
+        .as_ref()?
+        .address_conflicts
+        .get(&address.index)?;
+    let name = node_name(holder);
+    let text = format!(
+        "another host answers for floating IP {ip}, so clients may not reach {name}; its MAC address is {mac}"
+    );
+    let advice = Advice::new(
+        format!(
+            "remove the address from that host, and from the range of the DHCP server. To find the host, \
+             look for its MAC address on {name}"
+        ),
+        "ip neighbour",
+    );
+    Some(Finding::error("floating-ip", text, advice))
 }
 
 fn has_hook(node: &Node) -> bool {

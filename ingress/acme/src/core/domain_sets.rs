@@ -53,12 +53,13 @@ struct StackNames {
     routed: Names,
 }
 
-/// Builds the gateway's routing table, to find the host names that need certificates. Backends are left out,
-/// because they do not affect the names. Returns `None` if the gateway is off.
+/// Builds the gateway's routing table, to find the host names that need certificates, and the routers that
+/// cannot work. Backends are left out, because they affect neither. Returns `None` if the gateway is off.
 pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<Table> {
     let assignments = routes(state);
     let gateway = assignments.gateways.into_values().next()?;
     let services = assignments.exposed.into_values().map(|service| ExposedService {
+        error: service.error(),
         id: service.service_id.into(),
         name: service.name,
         stack: service.stack,

@@ -134,14 +134,25 @@ async fn receive(
     }
 }
 
-/// Sends the request counters to the agent periodically. Each HTTP request is counted in one report, even if
-/// the connection to the agent breaks.
+/// Sends the request counters and the unreachable services to the agent periodically. Each HTTP request is
+/// counted in one report, even if the connection to the agent breaks.
 async fn report(
     writer: &Mutex<OwnedWriteHalf>,
     gateway: &Gateway,
     counters: &mut ReportQueue,
 ) -> Result<Infallible, Error> {
+    let mut had_unreachable = false;
     loop {
+        // The services are repeated, because the agent forgets them when any process disconnects.
+        let unreachable = gateway.reachability.unreachable();
+        let has_unreachable = !unreachable.is_empty();
+        if std::mem::replace(&mut had_unreachable, has_unreachable) || has_unreachable {
+            let message = GatewayMessage {
+                unreachable: Some(unreachable),
+                ..GatewayMessage::default()
+            };
+            send_message(writer, &message).await?;
+        }
         counters
             .unreported
             .extend(gateway.state.load().table.meters.take());

@@ -134,6 +134,9 @@ impl ProxyHttp for Proxy {
                 let reason = error.etype().as_str();
                 warn!(task = active.task.id, %peer, reason, "the task takes no connection");
             }
+            if let Some(router) = &ctx.router {
+                self.gateway.reachability.suspect(router);
+            }
             ctx.tried.push(active.task.clone());
         }
         // No part of the request was sent, so it is safe to retry.

@@ -29,6 +29,7 @@ use super::access_log::AccessLog;
 pub use super::limits::Timeouts;
 use super::limits::{Limits, memory_limit};
 use super::password_queue::PasswordQueue;
+use super::reachability::Reachability;
 use super::socket_handover::{self, Listener, Protocol, READY};
 use super::subrequest::SubrequestClient;
 use super::worker_state::Gateway;
@@ -120,10 +121,13 @@ pub async fn run(options: Options) -> Result<(), Error> {
         limits: limits.clone(),
         log: AccessLog::new(std::io::stdout()),
         subrequests: SubrequestClient::default(),
+        reachability: Reachability::default(),
         started_at: Instant::now(),
         passwords: PasswordQueue::new(std::thread::available_parallelism().map_or(1, usize::from)),
         name: HeaderValue::from_bytes(&host).unwrap_or_else(|_| HeaderValue::from_static("gateway")),
     });
+    let probed = gateway.clone();
+    tokio::spawn(async move { probed.reachability.run(|| probed.state.load_full()).await });
     let (is_ready, mut ready) = watch::channel(false);
     let (reports, flush_requests) = mpsc::channel(1);
     tokio::spawn(feed::follow(

@@ -16,6 +16,7 @@ use super::access_log::AccessLog;
 use super::certificates::Certificates;
 use super::limits::Limits;
 use super::password_queue::PasswordQueue;
+use super::reachability::Reachability;
 use super::subrequest::SubrequestClient;
 use super::task_selection::Tasks;
 use crate::core::deny_list::DenyList;
@@ -28,6 +29,7 @@ pub struct Gateway {
     pub log: AccessLog,
     pub subrequests: SubrequestClient,
     pub passwords: PasswordQueue,
+    pub reachability: Reachability,
     pub started_at: Instant,
     /// The host name of the machine or container, for `X-Forwarded-Server`.
     pub name: HeaderValue,
@@ -61,6 +63,12 @@ pub struct State {
     pub logs_access: bool,
     /// The responses to ACME http-01 challenges, by token.
     pub challenges: HashMap<String, String>,
+}
+
+impl AsRef<Table> for State {
+    fn as_ref(&self) -> &Table {
+        &self.table
+    }
 }
 
 impl State {

@@ -83,6 +83,16 @@ pub fn address_probe(mac: [u8; 6], address: IpAddr) -> Vec<u8> {
     }
 }
 
+/// Like [`address_probe`], but the answer changes no neighbour cache either. An IPv6 host answers duplicate
+/// address detection by multicast (RFC 4861, 7.2.4), and would thereby take the address's traffic.
+pub fn unicast_answer_probe(mac: [u8; 6], address: IpAddr) -> Vec<u8> {
+    let [a, b, c, d, e, f] = mac;
+    // The modified EUI-64 address (RFC 4291, appendix A). The interface need not have it.
+    let link_local = [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f];
+    let source = address.is_ipv6().then_some(IpAddr::from(link_local));
+    router_request(mac, source, address, None)
+}
+
 /// Builds a frame that asks `router` for its MAC. It is unicast to the last known MAC, if there is one.
 pub fn router_request(
     mac: [u8; 6],

@@ -143,13 +143,21 @@ impl AddressProber {
 
 /// Whether another host has answered for `address` on this interface. The node itself may answer through a
 /// second interface in the same network.
-fn is_conflict(reply: &Reply, ifindex: u32, address: IpAddr, devices: &BTreeMap<u32, LinkAddr>) -> bool {
+pub(super) fn is_conflict(
+    reply: &Reply,
+    ifindex: u32,
+    address: IpAddr,
+    devices: &BTreeMap<u32, LinkAddr>,
+) -> bool {
     reply.ifindex == ifindex
         && reply.address == address
         && devices.values().all(|device| device.addr() != Some(reply.mac))
 }
 
 fn describe_sender(reply: &Reply) -> String {
-    let mac = reply.mac.map(|byte| format!("{byte:02x}")).join(":");
-    format!("the host with the MAC address {mac}")
+    format!("the host with the MAC address {}", format_mac(reply.mac))
+}
+
+pub(super) fn format_mac(mac: [u8; 6]) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
 }

@@ -2,16 +2,19 @@
 //! complete feed is sent on connect and after each change, as length-prefixed JSON. The gateway acknowledges
 //! each applied message with one line, and sends its counters in further lines.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::watch_channel::publish;
 use skep_common::{FileError, default_if_not_found, json_lines, next_connection};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_failover::io::clock::monotonic;
 use skep_host::error_format::chain;
+use skep_model::NodeDescription;
 use skep_routing::feed::{Feed, GatewayMessage};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -33,6 +36,16 @@ const DEBOUNCE_DELAY: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Max length of a line from the gateway, in bytes. The counters of 10,000 routers take a fifth of this.
 const MAX_LINE_LENGTH: usize = 16 << 20;
+/// The max length of a service's name, in bytes.
+const MAX_NAME_LENGTH: usize = 255;
+
+/// The channels for what the gateway reports.
+#[derive(Clone, Default)]
+pub struct Outputs {
+    pub stats: watch::Sender<GatewayStats>,
+    /// See [`NodeDescription::unreachable_services`].
+    pub unreachable: watch::Sender<BTreeMap<String, u32>>,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum SocketError {
@@ -46,12 +59,14 @@ enum SocketError {
 pub async fn run(
     files: GatewayFiles,
     mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
-    stats: watch::Sender<GatewayStats>,
+    outputs: Outputs,
 ) {
     // `has_changed` ends the loop when the channel closes. `wait_for` alone would not, because it succeeds on
     // a closed channel if the last value matches.
     while config.wait_for(Option::is_some).await.is_ok() && config.has_changed().is_ok() {
-        if let Err(error) = serve(&files, config.clone(), &stats).await {
+        let served = serve(&files, config.clone(), &outputs).await;
+        publish(&outputs.unreachable, BTreeMap::new());
+        if let Err(error) = served {
             tracing::warn!(error = %chain(&error), "cannot send configuration changes to this node's gateway");
             sleep(RETRY_DELAY).await;
         }
@@ -61,7 +76,7 @@ pub async fn run(
 async fn serve(
     files: &GatewayFiles,
     mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
-    stats: &watch::Sender<GatewayStats>,
+    outputs: &Outputs,
 ) -> Result<(), SocketError> {
     block_in_place(|| files.prepare())?;
     let path = files.socket();
@@ -72,12 +87,15 @@ async fn serve(
         tokio::select! {
             stream = next_connection(&listener) => {
                 if clients.len() < MAX_CLIENTS {
-                    clients.spawn(serve_client(stream, updates.clone(), stats.clone()));
+                    clients.spawn(serve_client(stream, updates.clone(), outputs.clone()));
                 } else {
                     tracing::warn!("too many connections to the gateway's configuration socket");
                 }
             }
-            Some(_) = clients.join_next() => {}
+            Some(_) = clients.join_next() => {
+                // A process that is still connected repeats its report.
+                publish(&outputs.unreachable, BTreeMap::new());
+            }
             gone = config.wait_for(Option::is_none) => {
                 // The node has no gateway any more, or its network is shutting down.
                 drop(gone);
@@ -100,13 +118,13 @@ fn listen(path: &PathBuf) -> io::Result<UnixListener> {
 async fn serve_client(
     stream: UnixStream,
     mut config: watch::Receiver<Option<Arc<GatewayInput>>>,
-    stats: watch::Sender<GatewayStats>,
+    outputs: Outputs,
 ) {
     let (reader, writer) = stream.into_split();
     let mut client = Client {
         reader: json_lines::Reader::with_max_len(reader, MAX_LINE_LENGTH),
         writer,
-        stats,
+        outputs,
     };
     let mut previous = Arc::<GatewayInput>::default();
     loop {
@@ -138,7 +156,7 @@ async fn serve_client(
 struct Client {
     reader: json_lines::Reader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
-    stats: watch::Sender<GatewayStats>,
+    outputs: Outputs,
 }
 
 impl Client {
@@ -152,13 +170,24 @@ impl Client {
         Ok(())
     }
 
-    /// Receives the next message and records its counters. Cancel safe.
+    /// Receives the next message and records its reports. Cancel safe.
     async fn receive(&mut self) -> io::Result<GatewayMessage> {
         let mut message: GatewayMessage = self.reader.read().await?;
         if !message.counted.is_empty() {
             let counted = std::mem::take(&mut message.counted);
             let now = monotonic()?;
-            self.stats.send_modify(|stats| stats.add(now, counted));
+            self.outputs.stats.send_modify(|stats| stats.add(now, counted));
+        }
+        if let Some(services) = message.unreachable.take() {
+            // The gateway is untrusted, and the report ends up in the Raft log.
+            let services = services
+                .into_iter()
+                .filter(|(name, _)| name.len() <= MAX_NAME_LENGTH);
+            let services = services.take(NodeDescription::MAX_UNREACHABLE_SERVICES);
+            publish(
+                &self.outputs.unreachable,
+                services.map(|(name, port)| (name, port.into())).collect(),
+            );
         }
         Ok(message)
     }
@@ -174,7 +203,7 @@ mod tests {
         let files = GatewayFiles::new(dir.path(), dir.path());
         let (sender, config) = watch::channel(Some(Arc::<GatewayInput>::default()));
         drop(sender);
-        let running = run(files, config, watch::Sender::default());
+        let running = run(files, config, Outputs::default());
         timeout(RETRY_DELAY, running).await.unwrap();
     }
 }

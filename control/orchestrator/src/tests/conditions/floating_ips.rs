@@ -59,3 +59,15 @@ fn a_floating_ip_without_a_majority_or_after_a_recovery_is_explained() {
             .contains("another host answers for floating IP")
     );
 }
+
+#[test]
+fn only_the_holder_reports_a_second_host() {
+    let mut swarm = Swarm::new();
+    swarm.run("node up n1;floating-ip add 192.168.50.100/24;plan");
+    swarm.hold_floating_ips(false);
+    for (node, expected) in [("n1", "working"), ("m1", "failing")] {
+        swarm.node(node).description.as_mut().unwrap().address_conflicts = [(1, "02:00".to_string())].into();
+        assert_eq!(swarm.states("floating-ip"), [expected]);
+    }
+    assert!(swarm.texts().concat().ends_with("its MAC address is 02:00"));
+}

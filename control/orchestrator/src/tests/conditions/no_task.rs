@@ -162,3 +162,23 @@ fn a_paused_task_does_not_serve() {
     assert_eq!(swarm.states("published-port"), ["failing"]);
     assert_eq!(swarm.commands(), [format!("docker unpause web.1.{id}")]);
 }
+
+#[test]
+fn a_route_fails_while_a_gateway_cannot_connect_to_a_running_task() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create gateway --gateway --global --publish 80:80;settle");
+    swarm.run("service create web --replicas 1 --label skep.http.port=81;settle");
+    let reported = [("web".to_string(), 81), ("removed".to_string(), 80)];
+    swarm
+        .node("n1")
+        .description
+        .as_mut()
+        .unwrap()
+        .unreachable_services = reported.into();
+    assert_eq!(
+        swarm.texts(),
+        ["requests to service web fail: no task accepts connections from the gateway on n1 on port 81"]
+    );
+    swarm.run("service update web --replicas 0;settle");
+    assert_eq!(swarm.texts(), [""; 0]);
+}

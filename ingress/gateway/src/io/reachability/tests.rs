@@ -1,0 +1,103 @@
+//! Tests when a service counts as unreachable, with real sockets on the loopback interface.
+
+use std::net::{Ipv4Addr, TcpListener};
+
+use arc_swap::ArcSwap;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Method};
+use skep_routing::feed::{Backend, ExposedService, Feed};
+use skep_routing::request::Request;
+use skep_routing::table::RouteDecision;
+use socket2::{Domain, Socket, Type};
+
+use super::*;
+use crate::io::worker_state::State;
+
+/// The service `web`, with a task at each of these addresses in 127.0.0.0/24.
+fn state(port: u16, hosts: &[u8]) -> Arc<State> {
+    let labels = [
+        ("skep.http.routers.web.rule", "PathPrefix(`/`)".to_string()),
+        ("skep.http.port", port.to_string()),
+    ];
+    let tasks = hosts.iter().map(|host| Backend {
+        task_id: host.to_string(),
+        address: [127, 0, 0, *host].into(),
+    });
+    let service = ExposedService {
+        name: "web".to_string(),
+        labels: labels.map(|(key, value)| (key.to_string(), value)).into(),
+        tasks: tasks.collect(),
+        ..ExposedService::default()
+    };
+    let feed = Feed {
+        services: vec![service],
+        ..Feed::default()
+    };
+    Arc::new(State::new(&feed, &State::default()).0)
+}
+
+fn router(state: &State) -> Arc<Router> {
+    let request = Request {
+        method: &Method::GET,
+        host: "example.com",
+        path_and_query: &PathAndQuery::from_static("/"),
+        headers: &HeaderMap::new(),
+        client: Ipv4Addr::LOCALHOST.into(),
+        is_tls: false,
+    };
+    match state.table.find(&request) {
+        RouteDecision::Router(router) => router.clone(),
+        _ => panic!("{:?}", state.table.report()),
+    }
+}
+
+/// A port that refuses connections as long as the socket exists.
+fn closed_port() -> (Socket, u16) {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket
+        .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
+        .unwrap();
+    let port = socket.local_addr().unwrap().as_socket().unwrap().port();
+    (socket, port)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_lasts_without_requests_until_the_route_changes() {
+    let (_socket, port) = closed_port();
+    let current = ArcSwap::new(state(port, &[1]));
+    let reachability = Reachability::default();
+    let reported_after = async |intervals: u32| {
+        let running = reachability.run(|| current.load_full());
+        assert!(
+            timeout(PROBE_INTERVAL * intervals + CONNECT_TIMEOUT, running)
+                .await
+                .is_err()
+        );
+        Vec::from_iter(reachability.unreachable())
+    };
+    let web = [("web".to_string(), port)];
+    assert_eq!(reported_after(20).await, []);
+    for _ in 0..100 {
+        reachability.suspect(&router(&current.load()));
+    }
+    assert_eq!(reported_after(1).await, []);
+    assert_eq!(reported_after(20).await, web);
+
+    current.store(state(port, &[]));
+    assert_eq!(reported_after(1).await, []);
+    current.store(state(port, &[1]));
+    assert_eq!(reported_after(20).await, web);
+    current.store(state(port ^ 1, &[1]));
+    assert_eq!(reported_after(1).await, []);
+    assert!(reachability.suspects.lock().is_empty());
+}
+
+#[tokio::test]
+async fn one_task_that_accepts_is_enough() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let hosts = Vec::from_iter((1..=20).rev());
+    assert!(accepts_connections(&router(&state(port, &hosts)).target).await);
+    let (_socket, port) = closed_port();
+    assert!(!accepts_connections(&router(&state(port, &[1])).target).await);
+}
