@@ -231,7 +231,7 @@ fn send_service_with(side: &Side, options: &str) -> Result<Value> {
     let spec = get(side, "/services/sent")?["Spec"].take();
     let container = get(side, &format!("/containers/{first}/json"))?;
     remove_service(side)?;
-    let mut copied = containers::copy(side, &container, Method::ConnectOthers)?;
+    let mut copied = containers::copy(side, &container, Method::Others)?;
     // Skep removes its additions to a task's container.
     copied.get_mut("changed").map(Value::take);
     side.docker("rm --force --volumes sent")?;

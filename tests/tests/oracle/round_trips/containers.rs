@@ -13,14 +13,14 @@ use crate::side::Side;
 #[derive(Clone, Copy, Debug)]
 pub enum Method {
     /// Creates it with one endpoint, and connects the others before the start.
-    ConnectOthers,
+    Others,
     /// Creates it with one endpoint, disconnects that, and connects all before the start.
-    ConnectAll,
+    All,
     /// Connects the other endpoints after the start.
-    ConnectLate,
+    Late,
 }
 
-const METHODS: [Method; 3] = [Method::ConnectOthers, Method::ConnectAll, Method::ConnectLate];
+const METHODS: [Method; 3] = [Method::Others, Method::All, Method::Late];
 
 /// Recreates a generated container twice, because the second copy gets whatever was added to the first.
 pub fn send(side: &Side, random: &mut Random, outcomes: &mut Outcomes) -> Result<()> {
@@ -66,13 +66,13 @@ pub fn copy(side: &Side, old: &Value, method: Method) -> Result<Value> {
         return Ok(json!(responses));
     }
     match method {
-        Method::ConnectAll if first.0 != "host" => {
+        Method::All if first.0 != "host" => {
             let body = json!({"Container": "sent", "Force": true});
             responses.push(post(side, &format!("/networks/{}/disconnect", first.0), &body)?);
             responses.push(connect(first)?);
         }
-        Method::ConnectLate => responses.push(start()?),
-        Method::ConnectAll | Method::ConnectOthers => {}
+        Method::Late => responses.push(start()?),
+        Method::All | Method::Others => {}
     }
     for endpoint in others {
         responses.push(connect(endpoint)?);
