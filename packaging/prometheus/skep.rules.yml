@@ -22,14 +22,16 @@ groups:
       - alert: SkepQuorumAtRisk
         expr: >-
           max(skep_managers_failure_tolerance) == 0 and max(skep_managers_reachable) < max(skep_managers) and max(skep_raft_has_leader) == 1
+          unless on () skep_silence{check="managers"}
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: If one more manager fails, the swarm accepts no changes
           description: >-
             'skep status' on a manager names those that do not respond. Start them, or promote other nodes with 'docker node promote'.
+      # The managers have no such issue for a drained node that nothing depends on.
       - alert: SkepNodeDown
-        expr: max by (node) (skep_node_ready) == 0 unless on (node) max by (node) (skep_node_degraded) == 1
+        expr: max by (node) (label_replace(skep_health_issue{check="node-down"}, "node", "$1", "object", "(.*)"))
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -43,11 +45,12 @@ groups:
         annotations:
           summary: "Something does not work on node {{ $labels.node }}"
           description: "It may get no new tasks. 'skep doctor' on it shows the problem and how to fix it."
-      # Each task that an update replaces is away for a while.
+      # Each task that an update replaces is away for a while. The managers have no issue while a task is starting.
       - alert: SkepServiceReplicasMismatch
         expr: >-
           max by (service) (skep_service_tasks_running{mode=~"replicated|global"})
           < max by (service) (skep_service_tasks_desired{mode=~"replicated|global"})
+          and on (service) label_replace(skep_health_issue{check=~"service|volume-duplicate"}, "service", "$1", "object", "(.*)")
           unless on (service) max by (service) (changes(skep_service_update_tasks_replaced[5m])) > 0
         for: 5m
         labels: {severity: critical}
@@ -59,6 +62,7 @@ groups:
         expr: >-
           max by (service) (increase(skep_service_tasks_failed_total[15m]))
           > clamp_min(2 * max by (service) (skep_service_tasks_desired), 5)
+          unless on (service) label_replace(skep_silence{check="service"}, "service", "$1", "object", "(.*)")
         labels: {severity: warning}
         annotations:
           summary: "Tasks of service {{ $labels.service }} keep failing"
@@ -82,6 +86,7 @@ groups:
         expr: >-
           max by (names) (skep_gateway_certificate_expiry_timestamp_seconds) - time()
           < clamp_max(max by (names) (skep_gateway_certificate_expiry_timestamp_seconds - skep_gateway_certificate_start_timestamp_seconds) / 6, 14 * 86400)
+          unless on (names) label_replace(skep_silence{check="gateway-certificate"}, "names", "$1", "object", "(.*)")
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -106,8 +111,8 @@ groups:
         annotations:
           summary: "A disk of {{ $labels.instance }} is nearly full: {{ $value | humanize1024 }}B are free"
           description: >-
-            When it is full, the node gets no new tasks. 'df -h /var/lib/docker /var/lib/skep' shows which disk it is, and 'docker system prune' removes
-            what no container needs.
+            When it is full, the node gets no new tasks. 'df -h /var/lib/docker /var/lib/skep' shows which disk it is, and 'docker system df' what
+            Docker uses.
       # Half an hour must look like this, so that a large image or a backup does not count.
       - alert: SkepDiskFullSoon
         expr: min by (instance) (predict_linear(skep_node_filesystem_available_bytes[20m], 6 * 3600)) < 0

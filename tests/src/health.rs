@@ -48,6 +48,8 @@ impl Host for Machine {
 pub enum Repair<'a> {
     /// The printed command fixes it.
     Advice,
+    /// The printed command leaves the fault as it is, and the last resort ends it.
+    LastResort,
     /// The printed command shows the cause, and the test fixes it.
     AdviceThen(&'a dyn Fn() -> Result<()>),
     /// No command can help, or the test needs what the command gives up.
@@ -76,6 +78,7 @@ fn report_and_repair(node: &impl Host, object: &str, repair: Repair) -> Result<(
     let command = wait_for_fault(node, object);
     let advised = command.and_then(|command| match repair {
         Repair::Advice | Repair::AdviceThen(_) => run(node, &command),
+        Repair::LastResort => run_last_resort(node, object, &command),
         Repair::By(_) => Ok(()),
     });
     // The test's own repair also runs after a failure, because later tests may share the cluster.
@@ -83,6 +86,18 @@ fn report_and_repair(node: &impl Host, object: &str, repair: Repair) -> Result<(
         fix()?;
     }
     advised
+}
+
+fn run_last_resort(node: &impl Host, object: &str, first_command: &str) -> Result<()> {
+    // A command for a manager fails on a node that has none.
+    if status(node)?["overview"].is_object() {
+        run(node, first_command)?;
+    }
+    let status = status(node)?;
+    let finding =
+        finding(&status, object).with_context(|| format!("{first_command:?} has ended the fault"))?;
+    let command = finding["advice"]["last_resort"]["command"].as_str();
+    run(node, command.unwrap_or_default())
 }
 
 /// The last step of [`check_fault`].

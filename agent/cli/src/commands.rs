@@ -45,6 +45,7 @@ pub mod ps;
 pub mod restore;
 pub mod secret_versions;
 mod service_lookup;
+pub mod silence;
 pub mod socket_switch;
 pub mod stack;
 pub mod stats;
@@ -202,6 +203,11 @@ pub enum Command {
     Alert {
         #[command(subcommand)]
         command: alert::AlertCommand,
+    },
+    /// Keep a known problem out of the swarm's health and alerts
+    Silence {
+        #[command(subcommand)]
+        command: silence::SilenceCommand,
     },
     /// Serve the web dashboard, and print links to it
     Ui {

@@ -14,7 +14,7 @@ use skep_process::{installed, logging};
 use crate::commands::{
     Command, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows, gateway, ingress,
     licences, man_pages, metrics, migrate, net, network_test, parse, port_forward, ps, restore,
-    secret_versions, socket_switch, stack, stats, status, swarm, upgrade, version, volume,
+    secret_versions, silence, socket_switch, stack, stats, status, swarm, upgrade, version, volume,
 };
 
 /// The allocator is mimalloc, because the C library's allocator took a quarter of a busy leader's CPU time.
@@ -87,6 +87,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Dns { command } => runtime.block_on(dns::run(command)),
         Command::Forward(options) => runtime.block_on(port_forward::run(options)),
         Command::Alert { command } => runtime.block_on(alert::run(command)),
+        Command::Silence { command } => runtime.block_on(silence::run(command)),
         Command::Ui { command } => runtime.block_on(dashboard::run(command)),
         Command::FloatingIp { command } => runtime.block_on(floating_ip::run(command)),
         Command::Version(output) => runtime.block_on(version::run(output.format)),

@@ -52,12 +52,12 @@ export function Command({ text }) {
     <button onClick=${copy} aria-label=${`Copy: ${text}`}>${isCopied ? "copied" : "copy"}</button></span>`;
 }
 
-/** What to do about a problem. Only the command can be copied. */
+/** What to do about a problem. Only the commands can be copied. */
 export function Advice({ advice }) {
-  const { explanation, command, gives_up: loss } = advice || {};
+  const { explanation, command, last_resort: last } = advice || {};
   return html`${explanation && html`<span class="advice">${explanation}</span>`}
-    ${loss && html`<span class="advice">Gives up ${loss}.</span>`}
-    ${command && html`<${Command} text=${command} />`}`;
+    ${command && html`<${Command} text=${command} />`}
+    ${last && html`<span class="advice">Last resort: ${last.when}. Gives up ${last.gives_up}.</span><${Command} text=${last.command} />`}`;
 }
 
 /** Turns the names of services, tasks and nodes in a text into links. */

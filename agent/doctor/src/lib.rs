@@ -48,7 +48,8 @@ pub struct Options {
     pub docker_socket: Option<PathBuf>,
 }
 
-/// Prints the findings. As with `linkerd check`, warnings alone do not fail the command.
+/// Prints the findings. As with `linkerd check`, warnings alone do not fail the command. Nor do silenced
+/// findings.
 ///
 /// # Errors
 /// Fails if a finding has the severity `Error`, or if the checks could not run.
@@ -56,15 +57,20 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can read the firewall and the state of this node: use sudo skep doctor");
     }
-    let found = report::sort_and_filter(run_checks(options).await?, &options.ignore);
+    let (found, silenced) = run_checks(options).await?;
+    let [mut found, silenced] = [found, silenced].map(|all| report::sort_and_filter(all, &options.ignore));
+    report::replace_own_command(&mut found);
     let has_errors = found.iter().any(|finding| finding.severity == Severity::Error);
     match options.format {
         Format::Json => {
-            let output = json!({"success": !has_errors, "findings": found});
+            let output = json!({"success": !has_errors, "findings": found, "silenced": silenced});
             say!("{}", serde_json::to_string_pretty(&output)?);
         }
-        Format::Table if found.is_empty() => {}
-        Format::Table => say!("{}", report::render(&found).trim_end_matches('\n')),
+        Format::Table if found.is_empty() && silenced.is_empty() => {}
+        Format::Table => {
+            let text = report::render(&found) + &report::render_silenced(&silenced);
+            say!("{}", text.trim_end_matches('\n'));
+        }
     }
     let summary = report::summary(&found);
     if has_errors {
@@ -76,7 +82,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run_checks(options: &Options) -> anyhow::Result<Vec<Finding>> {
+/// Returns the findings that count, and those that are silenced.
+async fn run_checks(options: &Options) -> anyhow::Result<(Vec<Finding>, Vec<Finding>)> {
     let engine = Engine::new(docker_socket::engine_socket(options.docker_socket.as_deref()));
     let (agent_report, info) = tokio::join!(
         with_progress("the agent", fetch_agent_report(options.pre)),
@@ -114,8 +121,12 @@ async fn run_checks(options: &Options) -> anyhow::Result<Vec<Finding>> {
     );
     found.extend(host::check(&host?));
     found.extend(firewall::check(&rules?));
-    found.extend(agent_report.findings);
-    Ok(found)
+    let is_silenced = |finding: &Finding| agent_report.silenced_checks.contains(&finding.id);
+    let (silenced, found): (Vec<_>, Vec<_>) = found.into_iter().partition(is_silenced);
+    Ok((
+        [found, agent_report.findings].concat(),
+        [silenced, agent_report.silenced].concat(),
+    ))
 }
 
 /// Fetches the agent's report, or returns a finding if the agent does not respond. Before installation, no

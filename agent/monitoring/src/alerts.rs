@@ -17,7 +17,7 @@ use skep_manager::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::{Change, NodeId, SecretOrConfigId, SecretOrConfigKind, UpdateSecretOrConfig};
-use skep_orchestrator::conditions::{Evidence, HealthIssue, evaluate, issues};
+use skep_orchestrator::conditions::{Evidence, HealthIssue, assess, silences};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::time::sleep;
 
@@ -101,6 +101,7 @@ impl Alerter<'_> {
         if evidence.is_stale {
             return;
         }
+        self.tracker.forget(silences::active(state, evidence.time()));
         self.tracker
             .observe(alertable_issues(state, &evidence), now, delay);
         let due = self.tracker.due(now, delay);
@@ -134,7 +135,7 @@ fn alert_delay(stored: &StoredAlerts) -> Duration {
 }
 
 fn alertable_issues(state: &ClusterState, evidence: &Evidence) -> Vec<HealthIssue> {
-    let found = issues(&evaluate(state, evidence)).into_iter();
+    let found = assess(state, evidence).issues.into_iter();
     found.filter(|issue| !issue.is_minor).collect()
 }
 

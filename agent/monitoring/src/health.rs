@@ -11,9 +11,11 @@ use skep_common::blocking::blocking;
 use skep_manager::Manager;
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
-use skep_model::{FullDisk, NodeId};
+use skep_model::{FullDisk, Node};
 use skep_network::Network;
-use skep_orchestrator::conditions::{Certificate, Evidence, HealthIssue, Holder, fullest_disk};
+use skep_orchestrator::conditions::{
+    Certificate, Evidence, HealthIssue, Holder, fullest_disk, is_reported_by,
+};
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 use skep_routing::table::Table;
@@ -146,10 +148,17 @@ fn certificates(inventory: &Inventory) -> BTreeMap<String, Certificate> {
     newest.collect()
 }
 
-/// Converts the health issues to findings for the local node. Omits issues about the local node and its
-/// disks, because the node has more recent data about itself.
-pub fn to_findings(mut issues: Vec<HealthIssue>, local_id: &NodeId) -> Vec<Finding> {
-    issues.retain(|issue| !issue.matches("node", local_id) && !issue.matches("disk-full", local_id));
+/// Converts the health issues to findings for the `local` node. Omits what that node has reported about itself
+/// and its disks, and what is among its `own` findings, because it has more recent data and better advice.
+pub fn to_findings(mut issues: Vec<HealthIssue>, local: Option<&Node>, own: &[Finding]) -> Vec<Finding> {
+    let is_known = |issue: &HealthIssue| {
+        let id = issue.finding.id.as_str();
+        let local = local.filter(|node| node.id.as_str() == issue.object);
+        local.is_some_and(|node| id == "disk-full" || is_reported_by(node, id))
+            || (own.iter())
+                .any(|finding| !finding.object.is_empty() && issue.matches(&finding.id, &finding.object))
+    };
+    issues.retain(|issue| !is_known(issue));
     let findings = issues.into_iter().map(|issue| issue.finding);
     let (mut down, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.id == "node-down");
     if down.len() > MAX_LISTED_NODES + 1 {

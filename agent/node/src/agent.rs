@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::daemon::{Daemon, resume, watch_address};
+use crate::daemon::{Daemon, report_findings, resume, watch_address};
 use crate::socket_relay::relay_socket;
 use crate::state::AgentContext;
 
@@ -197,6 +197,7 @@ fn reexec() -> anyhow::Error {
 async fn run_daemon(daemon: Arc<Daemon>) -> Infallible {
     resume(&daemon).await;
     tokio::spawn(watch_address(daemon.clone()));
+    tokio::spawn(report_findings(daemon.clone()));
     // Wait for the network only if Docker is running. Otherwise systemd starts Docker after this agent's
     // READY, and Docker needs only the network driver's socket to start.
     if is_docker_running().await {

@@ -23,8 +23,10 @@ mod api;
 mod applied_index_report;
 mod damaged_state;
 mod errors;
+mod finding_reporter;
 mod force_new_cluster;
 mod forward_to_task;
+mod health_summary;
 mod join;
 mod leave;
 mod leave_notification;
@@ -39,6 +41,7 @@ mod uninstall;
 mod warnings;
 
 pub use address_change::watch as watch_address;
+pub use finding_reporter::run as report_findings;
 pub use resume_after_restart::resume;
 pub use uninstall::{save_for_purge, uninstall};
 

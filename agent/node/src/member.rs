@@ -197,6 +197,7 @@ impl Member {
         self.spawn(engine_description::run(
             engine.clone(),
             channels.description.clone(),
+            channels.reporter(),
         ));
         self.spawn(attachment_sync::run(
             engine.clone(),

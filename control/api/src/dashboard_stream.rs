@@ -171,6 +171,7 @@ async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>
             health: status.health,
             services: service_health(&status.conditions),
             findings: status.findings,
+            silenced: status.silenced,
             active_nodes: active_nodes(&api.daemon.floating_ips()),
         };
         sender.send_if_modified(|old| {

@@ -49,6 +49,7 @@ mod route;
 mod secret_contents;
 mod secrets_configs;
 mod services;
+mod silences;
 mod stack_preflight;
 mod swarm;
 mod swarm_backup;

@@ -20,7 +20,7 @@ use crate::{
     Api, containers, cron, dashboard_stream, dashboard_switch, deny_list, direct_paths, dns_zones, events,
     explain, flow_history, flows, gateway, ingress, join_tokens, local_images, logs, metrics_switch,
     networks, nodes, object_import, policy, port_forward, resource_usage, secret_contents, secrets_configs,
-    services, stack_preflight, swarm, swarm_backup, system, tasks, upgrade, volumes,
+    services, silences, stack_preflight, swarm, swarm_backup, system, tasks, upgrade, volumes,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -130,6 +130,9 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "stack", "check"]) => stack_preflight::check(api, call.request.into_body()).await,
         ("GET", ["skep", "stack", "records"]) => stack_preflight::records(api).await,
         ("GET", ["skep", "stack", "volumes"]) => stack_preflight::volumes(api).await,
+        ("GET", ["skep", "silences"]) => silences::list(api).await,
+        ("POST", ["skep", "silences"]) => silences::add(api, call.request.into_body()).await,
+        ("POST", ["skep", "silences", "remove"]) => silences::remove(api, call.request.into_body()).await,
         ("GET", ["skep", "upgrade"]) => upgrade::show(api).await,
         ("POST", ["skep", "upgrade", "finish"]) => upgrade::finish(api).await,
         ("GET", ["skep", "swarm", "tokens"]) => join_tokens::list(api).await,

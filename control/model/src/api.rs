@@ -24,6 +24,7 @@ pub mod policy;
 pub mod progress;
 pub mod secrets;
 pub mod setting;
+pub mod silences;
 pub mod stack;
 pub mod status;
 pub mod tokens;

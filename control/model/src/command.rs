@@ -31,6 +31,7 @@ use crate::probe_key::RotateProbeKey;
 use crate::secret_config::{
     CreateSecretOrConfig, ExpireContents, RemoveSecretOrConfig, UpdateContent, UpdateSecretOrConfig,
 };
+use crate::silence::UpdateSilence;
 use crate::time::Timestamp;
 use crate::volume_backup::{
     CancelVolumeJob, ReportVolumeJob, SetBackupPassword, SetBackupRepository, VolumeJob,
@@ -48,7 +49,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 35, 37, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 80"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 35, 84, 37, 50, 57, 58, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71, 72, 80"
     )]
     pub change: Option<Change>,
     /// The idempotency key, which distinguishes a retried command from a new command with the same content.
@@ -146,6 +147,8 @@ pub enum Change {
     RunService(RunService),
     #[prost(message, tag = "35")]
     UpdateDenyList(UpdateDenyList),
+    #[prost(message, tag = "84")]
+    UpdateSilence(UpdateSilence),
     #[prost(message, tag = "50")]
     ImportService(Box<ImportService>),
     #[prost(message, tag = "44")]

@@ -56,6 +56,7 @@ pub mod recovery_requests;
 pub mod resource_usage;
 pub mod rolling_update;
 pub mod secret_config;
+pub mod silence;
 pub mod spec;
 #[cfg(test)]
 mod tests;
@@ -97,6 +98,7 @@ pub use probe_key::*;
 pub use resource_usage::*;
 pub use rolling_update::*;
 pub use secret_config::*;
+pub use silence::*;
 pub use spec::*;
 pub use time::*;
 pub use volume_backup::*;

@@ -19,6 +19,7 @@ mod node_claims;
 mod probe_key;
 mod secret_config;
 mod service;
+mod silence;
 mod task;
 mod task_teardown;
 mod volume_backups;
@@ -122,6 +123,7 @@ impl ClusterState {
             Change::RotateProbeKey(c) => probe_key::rotate(self, at, c),
             Change::RunService(c) => cron::run(self, at, c),
             Change::UpdateDenyList(c) => deny_list::update(self, at, c),
+            Change::UpdateSilence(c) => silence::update(self, at, c),
             Change::StartMoves(c) => volume_moves::start(self, at, c),
             Change::CancelMove(c) => volume_moves::cancel(self, at, c),
             Change::ReportMove(c) => volume_moves::report(self, at, c),

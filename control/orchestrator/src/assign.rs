@@ -217,6 +217,7 @@ fn swarm_assignment(state: &ClusterState, cluster: &Cluster) -> SwarmAssignment 
         level: state.level(),
         metrics: metrics_settings::settings(&cluster.spec.labels),
         allow_public: encryption::allows_public(state),
+        silences: cluster.silences.clone(),
         direct_paths: direct_paths::is_on(state),
         ..SwarmAssignment::default()
     }

@@ -12,10 +12,12 @@ mod evidence;
 mod gateway;
 mod issues;
 mod network;
+mod node_findings;
 mod nodes;
 mod replication;
 mod services;
 mod settings;
+pub mod silences;
 mod slots;
 mod volumes;
 
@@ -27,7 +29,8 @@ use crate::swarm_summary::ServiceTasks;
 
 pub use evidence::{AlertChannel, Certificate, Evidence, Holder};
 pub use gateway::{CERT_LIFETIME_DIVISOR, CERT_WARN_SECS};
-pub use issues::{HealthIssue, issues};
+pub use issues::{Assessment, HealthIssue, issues};
+pub use node_findings::is_reported_by;
 pub use nodes::{DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES, disk_finding, fullest_disk};
 
 /// Returns the conditions of all objects of one kind.
@@ -55,6 +58,11 @@ pub(crate) const KINDS: [(&str, Evaluate); 16] = [
 // The evidence for these kinds does not come from the swarm's state, so it is current without a leader.
 const MANAGERS: &str = "managers";
 const FLOATING_IP: &str = "floating-ip";
+
+/// Computes the conditions and their issues, and applies the silences.
+pub fn assess(state: &ClusterState, evidence: &Evidence) -> Assessment {
+    Assessment::new(state, evaluate(state, evidence), evidence.time())
+}
 
 /// Returns the conditions of all declared objects.
 pub fn evaluate(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {

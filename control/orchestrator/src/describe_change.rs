@@ -25,6 +25,10 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::CreateFloatingIp(c) => format!("create floating IP {}", c.spec.address),
         Change::RemoveFloatingIp(c) => format!("remove floating IP {}", c.id),
         Change::UpdateDenyList(c) if *c != UpdateDenyList::default() => "change the deny list".to_string(),
+        Change::UpdateSilence(c) if c.remove => {
+            format!("remove the silence of {:?} on {:?}", c.check, c.object)
+        }
+        Change::UpdateSilence(c) => format!("silence {:?} on {:?}", c.check, c.object),
         Change::SetBackupRepository(_) => "set the backup repository".to_string(),
         Change::SetBackupPassword(_) => "change the backup password".to_string(),
         Change::SetReplicationInterval(_) => "set the replication interval".to_string(),

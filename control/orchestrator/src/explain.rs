@@ -9,6 +9,7 @@ use skep_model::api::advice::Advice;
 use skep_model::*;
 
 use super::state::*;
+use crate::out_of_memory::{OUT_OF_MEMORY, memory_advice};
 use crate::scheduler::explain::{NodeExplanation, Reason, explain_nodes};
 use crate::swarm_summary::ServiceTasks;
 use crate::{conditions, constraint};
@@ -269,9 +270,10 @@ fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Advic
             " (the labels, resources or role of the node have changed)",
             update("--constraint-rm CONSTRAINT"),
         ),
+        _ if mentions(OUT_OF_MEMORY) => ("", memory_advice(service)),
         Some(137) => (
-            " (it was killed, usually because it needed more memory than its limit)",
-            update("--limit-memory MORE"),
+            " (it was killed: by a user, or by the kernel because its node had no memory left)",
+            Advice::new("see what the node's tasks use", "skep stats"),
         ),
         Some(126 | 127) => (
             " (its command is not in the image, or is not a program)",

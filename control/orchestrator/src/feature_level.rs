@@ -61,6 +61,7 @@ fn required_level(change: &Change) -> u32 {
         | Change::RemoveJoinToken(_)
         | Change::RotateProbeKey(_)
         | Change::UpdateDenyList(_)
+        | Change::UpdateSilence(_)
         | Change::StartMoves(_)
         | Change::CancelMove(_)
         | Change::ReportMove(_)

@@ -55,6 +55,7 @@ pub mod lifecycle;
 pub mod local_image;
 pub mod metrics_settings;
 pub mod network;
+pub mod out_of_memory;
 pub mod placement_labels;
 pub mod plan;
 mod response_cache;

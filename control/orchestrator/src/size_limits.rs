@@ -27,6 +27,9 @@ const MAX_REPORT_BYTES: usize = 256 << 10;
 const MAX_ATTACHMENT_BYTES: usize = 16 << 10;
 /// The max length of a text in a report, in bytes. [`truncate_text`] truncates longer texts.
 const MAX_TEXT_BYTES: usize = 16 << 10;
+/// The max number of findings in a node's report, and the max length of each of their fields in bytes.
+const MAX_FINDINGS: usize = 50;
+const MAX_FINDING_BYTES: usize = 1 << 10;
 /// The max number of local networks in a node's report. Real nodes report at most 200. The search for a free
 /// subnet takes quadratic time in this number.
 const MAX_LOCAL_NETWORKS: usize = 1000;
@@ -85,11 +88,26 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
 /// Truncates a text from a node. A long error is legitimate, so it must not cause the whole report to be
 /// refused.
 pub fn truncate_text(text: &mut String) {
+    truncate(text, MAX_TEXT_BYTES);
+}
+
+fn truncate(text: &mut String, max_bytes: usize) {
     const ELLIPSIS: &str = " [...]";
-    if text.len() > MAX_TEXT_BYTES {
-        text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES - ELLIPSIS.len()));
+    if text.len() > max_bytes {
+        text.truncate(text.floor_char_boundary(max_bytes - ELLIPSIS.len()));
         text.push_str(ELLIPSIS);
     }
+}
+
+/// Returns as much of a node's findings as the swarm stores.
+pub fn truncate_findings(findings: &[NodeFinding]) -> Vec<NodeFinding> {
+    let mut kept = Vec::from_iter(findings.iter().take(MAX_FINDINGS).cloned());
+    for finding in &mut kept {
+        for field in [&mut finding.id, &mut finding.text, &mut finding.service] {
+            truncate(field, MAX_FINDING_BYTES);
+        }
+    }
+    kept
 }
 
 /// Shortens a node's report about a task. The task's state is always kept, so that the swarm can act on it.

@@ -134,7 +134,7 @@ fn paused_update(cluster: &Cluster) -> Result<()> {
     node.docker_ok(&[
         "service", "update", "--quiet", "--detach", "--args", "false", "web",
     ])?;
-    check_fault(node, "the update of service web is paused", Repair::Advice)?;
+    check_fault(node, "the update of service web is paused", Repair::LastResort)?;
     swarm::remove(cluster, &["web"])
 }
 
@@ -162,7 +162,7 @@ fn floating_ip_without_holder(node: &Node) -> Result<()> {
 fn lost_manager(cluster: &Cluster) -> Result<()> {
     let lost = cluster.node(3);
     lost.kill()?;
-    check_fault(cluster.node(1), "node node3 is down", Repair::Advice)?;
+    check_fault(cluster.node(1), "node node3 is down", Repair::LastResort)?;
     lost.revive()?;
-    check_fault(lost, "this node was removed", Repair::Advice)
+    check_fault(lost, "this node was removed", Repair::LastResort)
 }

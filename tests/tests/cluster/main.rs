@@ -18,6 +18,7 @@ mod migrate_port_forwarding;
 mod migrate_rescue;
 mod migrate_running_tasks;
 mod node_lifecycle;
+mod paging;
 mod partial_faults;
 mod recovery;
 mod replaced_programs;
@@ -77,6 +78,7 @@ fn main() -> ExitCode {
                 migrate_rescue::TESTS,
                 migrate_running_tasks::TESTS,
                 migrate_port_forwarding::TESTS,
+                paging::TESTS,
                 partial_faults::TESTS,
                 replaced_programs::TESTS,
                 volumes::disk_full::TESTS,

@@ -148,7 +148,7 @@ export function shop() {
     "192.168.50.100": { active_node: "n2", owners: ["n2", "n0", "n1"] },
     "192.168.50.101": { active_node: "n1", owners: ["n1", "n2", "n0"] },
   };
-  state.swarm.findings = [{ severity: "warning", text: "par-1: the disk of /var/lib/docker is 92 % full", advice: { explanation: "free up space", command: "docker image prune --all", gives_up: "unused images" } }];
+  state.swarm.findings = [{ severity: "warning", text: "par-1: the disk of /var/lib/docker is 92 % full", advice: { explanation: "free up space", command: "docker system df" } }];
   return state;
 }
 

@@ -296,7 +296,11 @@ fn task_exit_messages_match_swarm(fixture: &Fixture) -> Result<()> {
             "eats",
             &memory,
             &["tail", "/dev/zero"],
-            ["Shutdown", "Failed", "task: non-zero exit (137)"],
+            [
+                "Shutdown",
+                "Failed",
+                "task: non-zero exit (137): killed, probably at its memory limit of 16 MiB",
+            ],
         ),
         (
             "ends",

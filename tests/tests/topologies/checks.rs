@@ -219,7 +219,7 @@ pub fn dead_worker_is_reported(manager: &Node, worker: &Node) -> Result<()> {
     // With the default period, the manager needs 15 s to mark the worker as down.
     manager.docker_ok(&words("swarm update --dispatcher-heartbeat 500ms"))?;
     let down = format!("node {} is down", worker.name());
-    check_fault_among_others(manager, &down, Repair::Advice)
+    check_fault_among_others(manager, &down, Repair::LastResort)
 }
 
 fn first_node_serves(fixture: &Fixture, port: u16, tasks: usize) -> Result<()> {

@@ -122,14 +122,19 @@ async fn fetch_status() -> anyhow::Result<AlertStatus> {
 }
 
 fn format_status(status: &AlertStatus) -> String {
-    let mut rows = table(&["WRONG", "SINCE", "SENT"]);
+    let mut rows = table(&["CHECK", "OBJECT", "WRONG", "SINCE", "SENT"]);
     for AlertRow {
-        text, since, sent, ..
+        check,
+        object,
+        text,
+        since,
+        sent,
+        ..
     } in &status.issues
     {
         let since = since.as_deref().map_or("just now".to_string(), relative_time);
         let sent = sent.as_deref().map_or("-".to_string(), relative_time);
-        rows.add_row([text, &since, &sent]);
+        rows.add_row([check, object, text, &since, &sent]);
     }
     let rows = match status.issues.as_slice() {
         [] => "nothing is wrong".to_string(),
@@ -175,6 +180,7 @@ mod tests {
     fn status_shows_delivery_error() {
         let row = AlertRow {
             check: "node-down".into(),
+            object: "n3".into(),
             severity: Severity::Warning,
             text: "node n3 is down".into(),
             advice: Default::default(),

@@ -14,7 +14,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
         &["gateway", "floating-ip", "ingress", "dns", "net", "test"],
     ),
     ("Services and data", &["stack", "secret", "cron", "volume"]),
-    ("Monitoring", &["metrics", "alert"]),
+    ("Monitoring", &["metrics", "alert", "silence"]),
     ("Swarm", &["swarm", "backup", "restore", "upgrade", "migrate"]),
     (
         "This host",

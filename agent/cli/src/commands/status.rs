@@ -82,7 +82,7 @@ fn format_summary(status: &Status, limit: usize) -> String {
     lines.extend(findings.iter().take(1).flat_map(advice_lines));
     let used: usize = lines.iter().chain(&facts).map(|line| wrapped_rows(line)).sum();
     // Reserve two lines: an empty one, and one for "and N more".
-    let mut left = limit.saturating_sub(used + 2);
+    let mut left = limit.saturating_sub(used + 2 + usize::from(!status.silenced.is_empty()));
     let mut others = findings.iter().skip(1);
     while let Some(finding) = others.next() {
         let also = [vec![format!("also: {}", finding.text)], advice_lines(finding)].concat();
@@ -94,9 +94,29 @@ fn format_summary(status: &Status, limit: usize) -> String {
         left -= needed;
         lines.extend(also);
     }
+    if !status.silenced.is_empty() {
+        lines.push(format_silenced(&status.silenced));
+    }
     lines.push(String::new());
     lines.extend(facts);
     lines.join("\n")
+}
+
+/// Lists the silenced findings on one line.
+fn format_silenced(silenced: &[Finding]) -> String {
+    let name = |finding: &Finding| {
+        format!("{} {}", finding.id, finding.object)
+            .trim_end()
+            .to_string()
+    };
+    let line = format!(
+        "silenced: {}",
+        Vec::from_iter(silenced.iter().map(name)).join(", ")
+    );
+    match wrapped_rows(&line) {
+        1 => line,
+        _ => format!("{} silenced: skep status --all", silenced.len()),
+    }
 }
 
 fn wrapped_rows(line: &str) -> usize {
@@ -219,7 +239,12 @@ fn details(status: &Status) -> String {
             condition.evidence_at.map(format_time).unwrap_or_default(),
         ]
     });
+    let shown = status.findings.iter().map(|finding| (finding, "no"));
+    let findings = shown.chain(status.silenced.iter().map(|finding| (finding, "yes")));
+    let findings =
+        findings.map(|(finding, silenced)| [&finding.id, &finding.object, silenced, &finding.text]);
     let parts = [
+        render_table(&["CHECK", "OBJECT", "SILENCED", "FINDING"], findings),
         render_table(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
         render_table(&["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"], nodes),
         render_table(&["ID", "NAME", "DESIRED", "STATE", "ERROR"], tasks),
@@ -300,6 +325,20 @@ mod tests {
         let all = format_summary(&status, usize::MAX);
         assert!(all.contains("also: service 49"), "{all}");
         assert!(details(&status).lines().count() > 100);
+    }
+
+    #[test]
+    fn silenced_findings_stay_listed() {
+        let mut status = response(&[]);
+        status.silenced = vec![Finding {
+            object: "n3".into(),
+            ..Finding::warning("node-down", "node n3 is down", "")
+        }];
+        let shown = format_summary(&status, MAX_LINES);
+        assert!(shown.starts_with("healthy\nsilenced: node-down n3\n"), "{shown}");
+        assert!(details(&status).contains("node n3 is down"));
+        status.silenced = vec![status.silenced[0].clone(); 50];
+        assert!(format_summary(&status, MAX_LINES).contains("\n50 silenced: skep status --all\n"));
     }
 
     #[test]

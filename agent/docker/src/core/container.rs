@@ -1,7 +1,7 @@
 //! The state of a task's container, as the Docker Engine reports it.
 
-use skep_model::TaskId;
 use skep_model::volume_writer::Writer;
+use skep_model::{Nanos, TaskId};
 
 /// The latest result of a container's health check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub struct Container {
     /// Whether a user has paused the container. Skep's own freezes bypass the Engine, and do not count.
     pub is_paused: bool,
     pub health: Health,
+    /// The start period of the health check, from the service or the image. 0 if it is unknown.
+    pub start_period: Nanos,
     /// The output of the last failed health check, on one short line. Empty unless the container is
     /// unhealthy.
     pub health_output: String,

@@ -172,9 +172,12 @@ fn check_forwarding(facts: &Facts) -> Option<Finding> {
     let text = format!("the firewall blocks outbound traffic from containers on overlay networks: {rule}");
     let remedy = match name.as_str() {
         "iptables" => {
-            let explanation = "let Docker keep its rules (its option iptables), or forward all packets";
-            Advice::new(explanation, "iptables -P FORWARD ACCEPT")
-                .giving_up("the filtering of forwarded packets")
+            let explanation = "let Docker keep its rules (its option iptables); see the chain";
+            Advice::new(explanation, "iptables -S FORWARD").or_last_resort(
+                "if Docker must not change the rules, forward all packets",
+                "the filtering of forwarded packets",
+                "iptables -P FORWARD ACCEPT",
+            )
         }
         FIREWALLD => Advice::run(TRUST_INTERFACES_COMMAND),
         table => format!(

@@ -139,8 +139,12 @@ fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
         let free = space.files.filter(|free| *free < MIN_FREE_INODES)?;
         format!("the disk of {path} can hold only {free} more files (inodes)")
     };
-    let remedy = Advice::new("enlarge the disk, or free up space", "docker system prune")
-        .giving_up("stopped containers, unused networks, dangling images and the build cache");
+    let explanation = "enlarge the disk, or free up space. See what Docker uses";
+    let remedy = Advice::new(explanation, "docker system df").or_last_resort(
+        "if Docker's unused data takes the space, remove it",
+        "stopped containers, unused networks, dangling images and the build cache",
+        "docker system prune",
+    );
     Some(Finding::error("disk", text, remedy))
 }
 
@@ -234,11 +238,15 @@ fn check_certificate(facts: &Facts) -> Option<Finding> {
     } else {
         return None;
     };
-    let remedy = Advice::new(
-        "set the clock if it is wrong. If the certificate has expired, use docker swarm leave --force, and \
-         join again. The log says why it is not renewed",
-        "journalctl -u skep -n 50",
-    );
+    let explanation = "set the clock if it is wrong. The log says why the certificate is not renewed";
+    let mut remedy = Advice::new(explanation, "journalctl -u skep -n 50");
+    if left <= 0 {
+        remedy = remedy.or_last_resort(
+            "if the clock is right and other managers work, leave the swarm, to be able to join again",
+            "this node's tasks and its copy of the swarm's state",
+            "docker swarm leave --force",
+        );
+    }
     Some(Finding::error("certificate", text, remedy))
 }
 

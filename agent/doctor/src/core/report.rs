@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, Severity};
 
 /// Ids of findings that cause other findings, root cause first.
@@ -41,13 +42,29 @@ pub fn sort_and_filter(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Fi
             && finding.ports.iter().all(|port| closed.contains(port))
     };
     findings.retain(|finding| !is_explained(finding));
-    // `skep status` refers to the doctor when this node's network does not come up.
-    for finding in findings.iter_mut().filter(|finding| finding.id == "network") {
-        if finding.advice.command.ends_with("skep doctor") {
-            finding.advice.command = "journalctl -u skep -n 50".to_string();
+    findings
+}
+
+/// Replaces the advice to run the doctor on this node, which `skep status` gives. The findings of other nodes
+/// have an object, and keep that advice.
+pub fn replace_own_command(findings: &mut [Finding]) {
+    let own = findings.iter_mut().filter(|finding| finding.object.is_empty());
+    for finding in own.filter(|finding| finding.advice.command.ends_with("skep doctor")) {
+        let advice = &mut finding.advice;
+        if finding.id == "network" {
+            advice.command = "journalctl -u skep -n 50".to_string();
+        } else if !finding.ports.is_empty() {
+            // A rule that closes the port would have replaced this finding.
+            let open = advice
+                .explanation
+                .rsplit_once(". On ")
+                .map_or("", |(open, _)| open);
+            *advice = Advice::new(
+                format!("{open}. No rule of this host is known to close it. Test it again on a manager"),
+                "skep test network",
+            );
         }
     }
-    findings
 }
 
 pub fn render(findings: &[Finding]) -> String {
@@ -60,6 +77,11 @@ pub fn render(findings: &[Finding]) -> String {
         }
     }
     text
+}
+
+pub fn render_silenced(findings: &[Finding]) -> String {
+    let line = |finding: &Finding| format!("silenced {}: {}\n", finding.id, finding.text);
+    findings.iter().map(line).collect()
 }
 
 pub fn summary(findings: &[Finding]) -> String {
@@ -107,11 +129,27 @@ mod tests {
 
     #[test]
     fn the_doctor_refers_to_itself_only_for_other_nodes() {
-        let advice = skep_model::api::advice::Advice::run("sudo skep doctor");
-        let found = ["network", "node"].map(|id| Finding::error(id, id, advice.clone()));
-        let shown = sort_and_filter(found.to_vec(), &[]);
-        let commands = Vec::from_iter(shown.iter().map(|finding| finding.advice.command.as_str()));
-        assert_eq!(commands, ["journalctl -u skep -n 50", "sudo skep doctor"]);
+        let advice = Advice::new("open UDP 4789. On n1, get the command", "sudo skep doctor");
+        let finding = |id, object: &str, ports: &[u16]| Finding {
+            object: object.to_string(),
+            ports: ports.to_vec(),
+            ..Finding::error(id, id, advice.clone())
+        };
+        let mut found = [
+            finding("network", "", &[]),
+            finding("peer-vxlan", "", &[4789]),
+            finding("network", "n2", &[]),
+        ];
+        replace_own_command(&mut found);
+        assert!(found[1].advice.explanation.starts_with("open UDP 4789. No rule"));
+        assert_eq!(
+            found.map(|finding| finding.advice.command),
+            [
+                "journalctl -u skep -n 50",
+                "skep test network",
+                "sudo skep doctor"
+            ]
+        );
     }
 
     #[test]

@@ -83,7 +83,7 @@ fn issue(id: &str, node: &str) -> HealthIssue {
 #[test]
 fn many_down_nodes_do_not_hide_other_issues() {
     let down = (0..100).map(|number| issue("node-down", &number.to_string()));
-    let found = to_findings(down.chain([issue("service", "web")]).collect(), &"own".into());
+    let found = to_findings(down.chain([issue("service", "web")]).collect(), None, &[]);
     let texts: Vec<&str> = found.iter().map(|finding| finding.text.as_str()).collect();
     assert_eq!(
         texts[MAX_LISTED_NODES - 1..],
@@ -93,6 +93,25 @@ fn many_down_nodes_do_not_hide_other_issues() {
 
 #[test]
 fn findings_omit_issues_of_local_node() {
-    let issues = vec![issue("node", "n1"), issue("disk-full", "n1"), issue("node", "n2")];
-    assert_eq!(to_findings(issues, &"n1".into()), [issue("node", "n2").finding]);
+    let local = Node {
+        id: "n1".into(),
+        message: "broken".into(),
+        ..Node::default()
+    };
+    let own = Finding {
+        object: "web".into(),
+        ..Finding::warning("wrong-port", "", "")
+    };
+    let known = [
+        issue("node", "n1"),
+        issue("disk-full", "n1"),
+        issue("wrong-port", "web"),
+    ];
+    let others = [
+        issue("node", "n2"),
+        issue("node-claim", "n1"),
+        issue("wrong-port", "db"),
+    ];
+    let found = to_findings([known, others.clone()].concat(), Some(&local), &[own]);
+    assert_eq!(found, others.map(|issue| issue.finding));
 }

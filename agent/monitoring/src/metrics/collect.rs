@@ -13,7 +13,7 @@ use skep_manager::Manager;
 use skep_model::{NodeId, TaskAssignment};
 use skep_network::Driver;
 use skep_network::links::core::interfaces::{TUNNEL_NAME, VXLAN_NAME};
-use skep_orchestrator::conditions::{evaluate, issues};
+use skep_orchestrator::conditions::assess;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -120,7 +120,7 @@ pub fn swarm(
         .leader_seen_at
         .is_none_or(|at| at.elapsed() >= ELECTION_GRACE_PERIOD);
     swarm::ManagerMetrics {
-        issues: issues(&evaluate(state, &evidence)),
+        issues: assess(state, &evidence).issues,
         is_leader: is_leader(source, manager),
         has_leader,
         is_current: !evidence.is_stale,

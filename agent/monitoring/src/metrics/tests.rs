@@ -228,8 +228,14 @@ fn swarm_metrics_match_golden() {
         certificates: [("shop.example.com".to_string(), certificate)].into(),
         ..conditions::Evidence::default()
     };
+    let silence = Silence {
+        check: "clock".into(),
+        object: state.nodes.keys().next().unwrap().to_string(),
+        expires_at: None,
+    };
+    Arc::make_mut(state.cluster.get_or_insert_default()).silences = vec![silence];
     let facts = swarm::ManagerMetrics {
-        issues: conditions::issues(&conditions::evaluate(&state, &known)),
+        issues: conditions::assess(&state, &known).issues,
         evidence: known,
         is_leader: true,
         has_leader: true,

@@ -66,6 +66,8 @@ pub struct Problem {
     /// The id of this problem's [`Finding`].
     id: &'static str,
     severity: Severity,
+    /// The name of the service that this problem concerns. Empty if it concerns the node.
+    pub service: String,
 }
 
 impl Problem {
@@ -76,6 +78,7 @@ impl Problem {
             advice: advice.into(),
             id: "network-problem",
             severity: Severity::Error,
+            service: String::new(),
         }
     }
 
@@ -93,8 +96,15 @@ impl Problem {
         self
     }
 
+    /// Marks the problem as a fault of one service. The node is then not reported for it.
+    pub fn of_service(mut self, name: &str) -> Problem {
+        self.service = name.to_string();
+        self
+    }
+
     pub fn finding(&self) -> Finding {
         Finding {
+            object: self.service.clone(),
             severity: self.severity,
             ..Finding::error(self.id, &self.text, self.advice.clone())
         }

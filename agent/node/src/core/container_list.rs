@@ -32,6 +32,7 @@ pub fn without_inspection(cached: Option<&Container>, row: Container) -> Contain
         (Phase::Running { .. }, Phase::Running { .. }) => Container {
             phase: cached.phase.clone(),
             stop_signal: cached.stop_signal.clone(),
+            start_period: cached.start_period,
             health_output: cached.health_output.clone(),
             ..row
         },
@@ -60,6 +61,7 @@ mod tests {
             health,
             health_output: String::new(),
             is_paused: false,
+            start_period: 0,
             is_data_non_local: false,
             stop_signal: String::new(),
             writer: None,

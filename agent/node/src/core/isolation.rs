@@ -11,11 +11,11 @@ const CLOSED_PORTS: [&str; 4] = ["peer-probes", "peer-vxlan", "peer-wireguard", 
 /// manager.
 pub fn removal(session_error: &str) -> Finding {
     let text = format!("a manager says that this node was removed from the swarm ({session_error})");
-    let advice = Advice::new(
-        "check that with docker node ls on a manager. Then leave the swarm here, to be able to join again",
+    let advice = Advice::new("check that on a manager", "docker node ls").or_last_resort(
+        "if that does not list this node, leave the swarm here, to be able to join again",
+        "this node's tasks and its copy of the swarm's state",
         "docker swarm leave --force",
-    )
-    .giving_up("this node's tasks and its copy of the swarm's state");
+    );
     Finding::error("removed", text, advice)
 }
 

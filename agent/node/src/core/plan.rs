@@ -373,6 +373,7 @@ pub fn status(
         is_data_non_local: container.is_some_and(|container| container.is_data_non_local),
         resolves_early: state == TaskState::Starting
             && container.is_some_and(|container| container.health == Health::Unchecked),
+        start_period: (container.filter(|_| state == TaskState::Starting)).map_or(0, |one| one.start_period),
         ..TaskStatus::default()
     }
 }

@@ -11,7 +11,9 @@ use skep_doctor::core::docker_rules;
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
-use skep_model::{Address, Dsr, FullDisk, NodeDescription, ProviderReport, TunnelKey, Unenforced};
+use skep_model::{
+    Address, Dsr, FullDisk, NodeDescription, NodeFinding, ProviderReport, TunnelKey, Unenforced,
+};
 
 /// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the
 /// problems in this order.
@@ -82,6 +84,10 @@ impl Component {
 pub struct SelfReport {
     /// The problem texts of each component. Never contains an empty list or an empty text.
     problems: BTreeMap<Component, Vec<String>>,
+    /// The findings that `skep status` shows on this node. `daemon/finding_reporter.rs` keeps them current.
+    pub node_findings: Vec<Finding>,
+    /// The findings about the Docker Engine's settings.
+    pub engine_findings: Vec<Finding>,
     /// This node's non-swarm networks, in CIDR notation.
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
@@ -140,6 +146,37 @@ impl SelfReport {
         self.problems().filter_map(finding)
     }
 
+    /// Lists all findings for the managers, and adds one for each problem that none of them describes.
+    /// Merges the findings that have the same id and object.
+    fn reported_findings(&self) -> Vec<NodeFinding> {
+        let known = || self.node_findings.iter().chain(&self.engine_findings);
+        let is_described =
+            |text: &str| known().any(|one| one.text.contains(text) || text.contains(&one.text));
+        let others = self.problems().filter(|(_, text)| !is_described(text));
+        let others = others.map(|(component, text)| {
+            let id = if component == Component::Engine {
+                "docker"
+            } else {
+                "node"
+            };
+            Finding::warning(id, text, "")
+        });
+        // The managers keep only the first findings. Those about the node have no service, and so come first.
+        let mut texts: BTreeMap<(String, String), BTreeSet<String>> = BTreeMap::new();
+        for finding in others.chain(known().cloned()) {
+            texts
+                .entry((finding.object, finding.id))
+                .or_default()
+                .insert(finding.text);
+        }
+        let merged = texts.into_iter().map(|((service, id), texts)| NodeFinding {
+            id,
+            text: Vec::from_iter(texts).join("; "),
+            service,
+        });
+        merged.collect()
+    }
+
     /// A network that does not come up puts nothing in force.
     fn current_unenforced(&self) -> Option<Unenforced> {
         match self.problem(Component::NetworkStart) {
@@ -179,6 +216,7 @@ impl SelfReport {
                 ..engine
             }),
             message: texts.join("; "),
+            findings: self.reported_findings(),
             is_unschedulable: self
                 .problems
                 .keys()
@@ -265,6 +303,24 @@ mod tests {
             .map(|found| (found.id, found.text))
             .collect();
         assert_eq!(found, [("metrics".to_string(), "taken".to_string())]);
+    }
+
+    #[test]
+    fn every_problem_and_finding_is_reported_once() {
+        let mut self_report = with(&[
+            (Component::Storage, "full"),
+            (Component::Engine, "no response"),
+            (Component::Outage, "cut"),
+        ]);
+        self_report.node_findings = vec![
+            Finding::error("storage", "full, so the manager has stopped", ""),
+            Finding::error("clock", "ahead", ""),
+            Finding::error("clock", "still ahead", ""),
+        ];
+        self_report.engine_findings = vec![Finding::warning("docker-storage", "vfs", "")];
+        let reported = self_report.node_status(&NodeStatus::default(), None).findings;
+        let ids = Vec::from_iter(reported.iter().map(|finding| finding.id.as_str()));
+        assert_eq!(ids, ["clock", "docker", "docker-storage", "node", "storage"]);
     }
 
     #[test]

@@ -71,6 +71,7 @@ mod tests {
             health: Health::Unchecked,
             health_output: String::new(),
             is_paused: false,
+            start_period: 0,
             is_data_non_local: false,
             stop_signal: String::new(),
             writer: None,

@@ -4,7 +4,7 @@
 use skep_docker::core::container::{Container, Health};
 use skep_model::TaskAssignment;
 use skep_orchestrator::health_check_errors::UNHEALTHY;
-use skep_orchestrator::lifecycle;
+use skep_orchestrator::{lifecycle, out_of_memory};
 
 /// The exit of a task's container, as the node observed it.
 pub struct Exit {
@@ -31,7 +31,12 @@ impl Exit {
             }
             0 => None,
             code if is_unhealthy => Some(format!("task: non-zero exit ({code}): {}", unhealthy())),
-            code => Some(format!("task: non-zero exit ({code})")),
+            code => Some(
+                match out_of_memory::cause(&task.spec, code).filter(|_| !self.is_interrupted) {
+                    Some(cause) => format!("task: non-zero exit ({code}): {cause}"),
+                    None => format!("task: non-zero exit ({code})"),
+                },
+            ),
         }
     }
 }

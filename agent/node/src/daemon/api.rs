@@ -150,7 +150,7 @@ impl NodeDaemon for Daemon {
     fn warnings(&self) -> Vec<String> {
         let findings = self
             .channels()
-            .map(|channels| warnings::findings(&channels))
+            .map(|channels| warnings::findings(&channels, warnings::Outbound::Include))
             .unwrap_or_default();
         findings.iter().map(Finding::to_line).collect()
     }

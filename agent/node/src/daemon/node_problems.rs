@@ -24,7 +24,8 @@ use skep_network::peers::core::peer_addresses;
 use skep_process::installed::Program;
 use skep_volume::leases::has_frozen_tasks;
 
-use super::{Daemon, State, warnings};
+use super::warnings::{self, Outbound};
+use super::{Daemon, State};
 use crate::core::isolation;
 use crate::core::self_report::Component;
 use crate::io::nat;
@@ -43,6 +44,10 @@ const ADDRESS_LOST_REMEDY: &str = "give this host the address again. If the addr
 
 /// Lists the problems that the agent already knows of. Sends no requests and runs no checks.
 pub fn findings(daemon: &Daemon) -> Vec<Finding> {
+    list(daemon, Outbound::Include)
+}
+
+fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
     let mut found = match &*daemon.state.borrow() {
         State::Starting | State::Inactive | State::Pending => Vec::new(),
         State::Leaving(text) => vec![Finding::warning(
@@ -56,13 +61,18 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
             Advice::run("docker swarm unlock"),
         )],
         State::Broken(error, _) => vec![Finding::error("stored-state", error, RECOVERY_REMEDY)],
-        State::Member(channels) => member_findings(&daemon.context, channels),
+        State::Member(channels) => member_findings(&daemon.context, channels, outbound),
     };
     found.extend(controller::finding(&daemon.context.ui.borrow()));
     found.extend(damaged_files(&daemon.context).iter().map(|path| {
         let path = path.display();
         let text = format!("a file was damaged and has been replaced; it is kept as {path}");
-        Finding::warning("damaged-file", text, Advice::run(format!("rm '{path}'")))
+        let advice = Advice::new("look for errors of the disk", "dmesg --level err,warn").or_last_resort(
+            "if you do not need the file to find the cause, remove it",
+            "its damaged contents",
+            format!("rm '{path}'"),
+        );
+        Finding::warning("damaged-file", text, advice)
     }));
     found.extend(
         in_place(|| list_retained(&daemon.context.state_dir))
@@ -72,11 +82,24 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
                 let text = format!(
                     "the swarm continued without what this manager had stored, which is kept in {path}"
                 );
-                let explanation = "docs/guides/disaster-recovery.md explains how to go back to it. If you do not need it, remove it";
-                let advice = Advice::new(explanation, format!("rm -r '{path}'"));
-                Finding::warning("retained-data", text, advice.giving_up("the changes that only this manager had"))
+                let explanation =
+                    "docs/guides/disaster-recovery.md explains how to go back to it. See its age";
+                let advice = Advice::new(explanation, format!("ls -l '{path}'")).or_last_resort(
+                    "if you do not need it, remove it",
+                    "the changes that only this manager had",
+                    format!("rm -r '{path}'"),
+                );
+                Finding::warning("retained-data", text, advice)
             }),
     );
+    found
+}
+
+/// Lists the findings that this node reports to the managers. Omits those about its contact with them, which
+/// would arrive only when they are no longer true. Omits lost packets that their receiver reports.
+pub fn for_managers(daemon: &Daemon) -> Vec<Finding> {
+    let mut found = list(daemon, Outbound::Omit);
+    found.retain(|finding| !["session", "leader", "removed"].contains(&finding.id.as_str()));
     found
 }
 
@@ -98,7 +121,7 @@ pub fn removal(channels: &MemberChannels) -> Option<Finding> {
         .then(|| isolation::removal(&session.last_error))
 }
 
-fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Finding> {
+fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: Outbound) -> Vec<Finding> {
     // All other problems of a removed node follow from its removal.
     if let Some(finding) = removal(channels) {
         return vec![finding];
@@ -175,7 +198,7 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels) -> Vec<Fin
         ));
     }
     found.extend(manager_findings(channels));
-    found.extend(warnings::findings(channels));
+    found.extend(warnings::findings(channels, outbound));
     if session.manager.is_none() && is_isolated(channels) {
         isolation::drop_closed_ports(&mut found);
     }
@@ -258,6 +281,7 @@ pub fn agent_report(daemon: &Daemon) -> AgentReport {
     AgentReport {
         findings: [findings(daemon), program_findings()].concat(),
         member: daemon.channels().and_then(|channels| member_info(&channels)),
+        ..AgentReport::default()
     }
 }
 

@@ -15,7 +15,6 @@ use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
 use skep_doctor::core::{engine, report};
 use skep_doctor::io::engine::unit_status;
-use skep_doctor::io::nightly_backup;
 use skep_ebpf_loader::{DropReason, TableUsage};
 use skep_failover::io::clock::monotonic;
 use skep_host::error_format::chain;
@@ -24,28 +23,24 @@ use skep_model::api::Fallible;
 use skep_model::api::agent_report::AgentReport;
 use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::api::certificates::CertificateList;
-use skep_model::api::condition::Condition;
-use skep_model::api::finding::{Finding, health};
+use skep_model::api::finding::health;
 use skep_model::api::gateway::RouterStats;
 use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::metrics::MetricsStatus;
 use skep_model::api::net::{DropCount, Drops, FlowTable, FlowTables, PathInfo, Tunnel, TunnelPeer};
 use skep_model::api::status::{
-    AssignmentStatus, EngineStatus, MemberStatus, NetworkStatus, Overview, PeerSummary, SessionStatus,
-    Status, SwarmStatus, TaskSummary,
+    AssignmentStatus, EngineStatus, MemberStatus, NetworkStatus, PeerSummary, SessionStatus, Status,
+    SwarmStatus, TaskSummary,
 };
 use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::{Flow, FlowHistory, Nanos, Role};
-use skep_monitoring::stats::disks;
-use skep_monitoring::{alerts, health, metrics};
+use skep_monitoring::{alerts, metrics};
 use skep_network::floating_ip::core::status::status_rows;
 use skep_orchestrator::clock_skew;
-use skep_orchestrator::conditions::{disk_finding, evaluate, fullest_disk, issues};
-use skep_orchestrator::swarm_summary::overview;
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
-use super::{Daemon, State, errors, managers, node_problems, warnings};
+use super::{Daemon, State, errors, health_summary, managers, node_problems, warnings};
 use crate::core::self_report::Component;
 use crate::state::MemberChannels;
 
@@ -57,7 +52,9 @@ pub const NO_MANAGER: &str = "this node is not a manager: run this command on on
 pub async fn agent_report(daemon: &Daemon) -> AgentReport {
     wait_for_settled_manager(daemon).await;
     let mut report = node_problems::agent_report(daemon);
-    add_health_issues(daemon, &mut report.findings).await;
+    let summary = health_summary::summarize(daemon, report.findings).await;
+    (report.findings, report.silenced) = (summary.findings, summary.silenced);
+    report.silenced_checks = summary.silenced_checks;
     report
 }
 
@@ -170,32 +167,6 @@ pub fn tunnel(daemon: &Daemon) -> Tunnel {
     }
 }
 
-/// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and
-/// returns the swarm's overview and conditions.
-async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<(Overview, Vec<Condition>)> {
-    found.extend(nightly_backup::check().await);
-    let channels = daemon.channels()?;
-    let name = hostname(&channels).unwrap_or_else(|| channels.node_id.to_string());
-    let disk = fullest_disk(&disks(&daemon.context.host_context()).await);
-    found.extend(disk.map(|disk| disk_finding(&name, &disk)));
-    // Ignore a manager that has stopped or was removed, because its state is stale.
-    let is_removed = node_problems::removal(&channels).is_some();
-    let manager = channels
-        .manager()
-        .filter(|manager| !is_removed && manager.halted().borrow().is_none())?;
-    let state = manager.state().borrow().clone();
-    let evidence = health::gather_evidence(
-        &channels.node_context(),
-        &manager,
-        &state,
-        &mut health::Cache::default(),
-        daemon.context.clock.now_s(),
-    );
-    let conditions = evaluate(&state, &evidence);
-    found.extend(health::to_findings(issues(&conditions), &channels.node_id));
-    Some((overview(&state, &evidence.reachable_managers), conditions))
-}
-
 /// Whether the node's facts about other nodes may be out of date.
 fn is_stale(channels: &MemberChannels) -> bool {
     match channels.manager() {
@@ -228,8 +199,8 @@ pub async fn status(daemon: &Daemon) -> Status {
             }
         }
     };
-    let (overview, conditions) = add_health_issues(daemon, &mut found).await.unzip();
-    let found = report::sort_and_filter(found, &[]);
+    let summary = health_summary::summarize(daemon, found).await.with_node_name();
+    let found = report::sort_and_filter(summary.findings, &[]);
     let state = daemon.state.borrow().clone();
     let swarm = match state {
         State::Starting => SwarmStatus::Starting,
@@ -244,19 +215,15 @@ pub async fn status(daemon: &Daemon) -> Status {
         version: env!("CARGO_PKG_VERSION").to_string(),
         health: health(&found),
         findings: found,
-        conditions: conditions.unwrap_or_default(),
+        silenced: report::sort_and_filter(summary.silenced, &[]),
+        conditions: summary.conditions,
         is_stale: daemon.channels().is_some_and(|channels| is_stale(&channels)),
-        overview,
+        overview: summary.overview,
         engine,
         swarm,
         damaged_files: node_problems::damaged_files(&daemon.context),
         retained_stores: in_place(|| list_retained(&daemon.context.state_dir)),
     }
-}
-
-fn hostname(channels: &MemberChannels) -> Option<String> {
-    let desired = channels.desired.borrow();
-    Some(desired.assignments.peers.get(&channels.node_id)?.hostname.clone())
 }
 
 fn member_status(channels: &MemberChannels) -> MemberStatus {
@@ -274,7 +241,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
         .map(|problem| problem.text)
         .collect();
     // The clock finding is left out, because `skep status` shows it in a separate row.
-    let findings = warnings::findings(channels)
+    let findings = warnings::findings(channels, warnings::Outbound::Include)
         .into_iter()
         .filter(|finding| finding.id != "clock");
     problems.extend(findings.map(|finding| finding.to_line()));
@@ -292,7 +259,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
         role_error: role.error,
         storage_error: channels.problem(Component::Storage).unwrap_or_default(),
         node_id: channels.node_id.clone(),
-        hostname: hostname(channels),
+        hostname: health_summary::hostname(channels),
         cluster_id: channels.cluster_id.clone(),
         address: channels.address.clone(),
         manager_error: halted,

@@ -14,7 +14,14 @@ use skep_orchestrator::network::encryption;
 use crate::core::local_networks::overlaps;
 use crate::state::MemberChannels;
 
-pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
+/// Whether to list the lost packets of this node that their receiver reports, too.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Outbound {
+    Include,
+    Omit,
+}
+
+pub fn findings(channels: &MemberChannels, outbound: Outbound) -> Vec<Finding> {
     let network = channels.network();
     let report = network
         .map(|network| network.connectivity().borrow().clone())
@@ -22,18 +29,18 @@ pub fn findings(channels: &MemberChannels) -> Vec<Finding> {
     let assignments = channels.desired.borrow().assignments.clone();
     let mut findings = report.findings.clone();
     if let Some(swarm) = &assignments.swarm {
-        let self_index = swarm.self_index;
-        let self_reporting = self_reporting_nodes(channels);
-        let is_self_reported = |node: Option<u32>| node.is_some_and(|node| self_reporting.contains(&node));
         let formatter = FaultFormatter {
             assignments: &assignments,
-            self_index,
+            self_index: swarm.self_index,
         };
-        let outbound = report
-            .outbound
-            .iter()
-            .filter(|fault| !is_self_reported(fault.receiver(self_index)));
-        findings.extend(formatter.findings(&outbound.cloned().collect()));
+        if outbound == Outbound::Include {
+            let self_reporting = self_reporting_nodes(channels);
+            let is_self_reported =
+                |node: Option<u32>| node.is_some_and(|node| self_reporting.contains(&node));
+            let faults =
+                (report.outbound.iter()).filter(|fault| !is_self_reported(fault.receiver(swarm.self_index)));
+            findings.extend(formatter.findings(&faults.cloned().collect()));
+        }
         if channels.has_data_plane && has_unencrypted_network(channels, &assignments) {
             findings.extend(formatter.unencrypted_warning());
         }

@@ -1,4 +1,4 @@
-//! Notifies the managers when the labels or plugins of this node's Docker Engine change. Sets how often the
+//! Notifies the managers when the labels, plugins or findings of this node's Docker Engine change. Sets how often the
 //! node polls the Engine and checks for new volume drivers. `agent/docker/src/engine/info.rs` defines what
 //! is reported.
 
@@ -9,11 +9,14 @@ use futures_util::StreamExt;
 use skep_common::blocking::blocking;
 use skep_common::watch_channel::publish;
 use skep_docker::engine::{Engine, EngineError};
+use skep_doctor::core::engine::check;
 use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_model::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+use crate::state::SelfReporter;
 
 /// The Engine's info is refreshed this often, regardless of events. Each request makes the Engine start two
 /// processes.
@@ -22,7 +25,11 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped. The task that connects to the Engine publishes the first description.
-pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescription>>) {
+pub async fn run(
+    engine: Engine,
+    description: watch::Sender<Option<NodeDescription>>,
+    reporter: SelfReporter,
+) {
     let mut description_rx = description.subscribe();
     let mut known_drivers = BTreeSet::new();
     loop {
@@ -31,7 +38,14 @@ pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescripti
             return;
         }
         description_rx.mark_unchanged();
-        if let Err(error) = watch_engine(&engine, &description, &mut description_rx, &mut known_drivers).await
+        if let Err(error) = watch_engine(
+            &engine,
+            &description,
+            &reporter,
+            &mut description_rx,
+            &mut known_drivers,
+        )
+        .await
         {
             tracing::debug!(error = %chain(&error), "describe this node");
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -43,6 +57,7 @@ pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescripti
 async fn watch_engine(
     engine: &Engine,
     description: &watch::Sender<Option<NodeDescription>>,
+    reporter: &SelfReporter,
     description_rx: &mut watch::Receiver<Option<NodeDescription>>,
     known_drivers: &mut BTreeSet<String>,
 ) -> Result<(), EngineError> {
@@ -60,7 +75,9 @@ async fn watch_engine(
             *known_drivers = drivers;
         }
         if is_new || due <= Instant::now() {
-            publish(description, Some(engine.info().await?.description));
+            let info = engine.info().await?;
+            reporter.update(|self_report| self_report.engine_findings = check(&info, false));
+            publish(description, Some(info.description));
             description_rx.mark_unchanged();
             due = Instant::now() + REFRESH_INTERVAL;
         }

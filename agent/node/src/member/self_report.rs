@@ -46,10 +46,8 @@ pub async fn run(
             let problems = changes.read(network.problems());
             self_report.unenforced = summarize(&problems, &connectivity.findings);
             self_report.set_problems(Component::Outage, [changes.read(network.outage())]);
-            self_report.set_problems(
-                Component::Network,
-                problems.into_iter().map(|problem| problem.text),
-            );
+            let own = problems.into_iter().filter(|problem| problem.service.is_empty());
+            self_report.set_problems(Component::Network, own.map(|problem| problem.text));
             self_report.set_problems(
                 Component::Connectivity,
                 connectivity.findings.iter().map(Finding::to_line),

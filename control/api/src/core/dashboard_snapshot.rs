@@ -51,6 +51,7 @@ pub struct RuntimeStatus {
     /// The swarm's health, as `GET /skep/status` reports it.
     pub health: Health,
     pub findings: Vec<Finding>,
+    pub silenced: Vec<Finding>,
     /// The health of each service, by name.
     pub services: BTreeMap<String, ServiceHealth>,
     /// For each floating IP, the name of the node that currently holds it.
@@ -114,11 +115,11 @@ fn is_unchanged<T, K: RecordKey>(objects: Option<&Records<T, K>>, id: &K, object
 }
 
 fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) -> dashboard_events::Swarm {
-    let findings = status.findings.iter().map(|finding| dashboard_events::Finding {
+    let finding = |finding: &Finding| dashboard_events::Finding {
         severity: finding.severity,
         text: finding.text.clone(),
         advice: finding.advice.clone(),
-    });
+    };
     dashboard_events::Swarm {
         id: state
             .cluster
@@ -129,7 +130,8 @@ fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) 
             Health::Healthy => "healthy",
             _ => "degraded",
         },
-        findings: findings.collect(),
+        findings: status.findings.iter().map(finding).collect(),
+        silenced: status.silenced.iter().map(finding).collect(),
         managers: swarm_summary::managers(state).count(),
         leader: leader.cloned(),
         version: env!("CARGO_PKG_VERSION"),

@@ -390,6 +390,7 @@ fn wrap_message(mut message: AgentMessage) -> NodeToManager {
     // Truncate a long list of problems, so that the message stays within the manager's size limit.
     if let AgentMessage::Status(status) = &mut message {
         status.message = status.problems();
+        status.findings = skep_orchestrator::size_limits::truncate_findings(&status.findings);
     }
     NodeToManager {
         message: Some(message),

@@ -31,6 +31,7 @@ impl NodeStatus {
             id: node_id.clone(),
             state: Some(self.state().into()),
             message: Some(self.problems()),
+            findings: size_limits::truncate_findings(&self.findings),
             description: self.description.clone(),
             address: non_empty(&self.address),
             data_path_address: non_empty(&self.data_path_address),

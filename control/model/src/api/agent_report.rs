@@ -9,6 +9,12 @@ use super::finding::Finding;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AgentReport {
     pub findings: Vec<Finding>,
+    /// The findings that a user has silenced. They are not in `findings`.
+    #[serde(default)]
+    pub silenced: Vec<Finding>,
+    /// The ids of the findings that are silenced on this node. The doctor applies them to its own checks.
+    #[serde(default)]
+    pub silenced_checks: Vec<String>,
     /// `None` if the node is not in a swarm.
     pub member: Option<MemberInfo>,
 }

@@ -40,6 +40,8 @@ pub struct AlertStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertRow {
     pub check: String,
+    #[serde(default)]
+    pub object: String,
     pub severity: Severity,
     pub text: String,
     pub advice: Advice,

@@ -31,6 +31,8 @@ pub struct Swarm {
     /// `healthy`, `degraded` or `down`.
     pub health: &'static str,
     pub findings: Vec<Finding>,
+    /// The findings that a user has silenced. They are not in `findings`.
+    pub silenced: Vec<Finding>,
     pub managers: usize,
     pub leader: Option<NodeId>,
     pub version: &'static str,

@@ -28,6 +28,10 @@ pub struct Finding {
     /// The name of the check, such as `peer-vxlan`. An id never changes, because users look up and silence
     /// findings by id.
     pub id: String,
+    /// The name of the object that the finding concerns, as `skep silence add` takes it. Empty if it concerns
+    /// the whole swarm. A node's checks leave it empty if the finding concerns that node.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub object: String,
     pub severity: Severity,
     /// Says what is wrong and where, in one sentence without a full stop.
     pub text: String,
@@ -87,6 +91,7 @@ impl Finding {
     pub fn error(id: &str, text: impl Into<String>, advice: impl Into<Advice>) -> Finding {
         Finding {
             id: id.to_string(),
+            object: String::new(),
             severity: Severity::Error,
             text: text.into(),
             advice: advice.into(),

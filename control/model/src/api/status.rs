@@ -16,6 +16,8 @@ pub struct Status {
     pub health: Health,
     /// The problems that were found, the most severe first.
     pub findings: Vec<Finding>,
+    /// The problems that a user has silenced. They are not in `findings`, and do not count for `health`.
+    pub silenced: Vec<Finding>,
     /// The condition of every declared object. Empty unless this node runs a manager.
     pub conditions: Vec<Condition>,
     /// Whether this node's facts about other nodes may be out of date, because it hears from no leader.

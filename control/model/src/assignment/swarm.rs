@@ -8,6 +8,7 @@ use crate::address::Address;
 use crate::id::{ClusterId, NetworkId, NodeId};
 use crate::manager_roster::ManagerId;
 use crate::object::TunnelKey;
+use crate::silence::Silence;
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::prost_shim")]
@@ -63,6 +64,9 @@ pub struct SwarmAssignment {
     /// Whether the user has allowed unencrypted traffic between public addresses.
     #[prost(bool, tag = "18")]
     pub allow_public: bool,
+    /// See [`crate::Cluster::silences`]. The node applies them to its own findings.
+    #[prost(message, repeated, tag = "30")]
+    pub silences: Vec<Silence>,
     /// Whether packets go without VXLAN between the nodes of one segment, where that works.
     #[prost(bool, tag = "19")]
     pub direct_paths: bool,

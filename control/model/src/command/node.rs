@@ -3,7 +3,7 @@
 use prost::Message;
 
 use crate::id::NodeId;
-use crate::object::{Node, NodeDescription, NodeState};
+use crate::object::{Node, NodeDescription, NodeFinding, NodeState};
 use crate::open_enum::OptionalEnum;
 use crate::spec::NodeSpec;
 
@@ -38,6 +38,9 @@ pub struct ReportNode {
     pub state: OptionalEnum<NodeState>,
     #[prost(string, optional, tag = "3")]
     pub message: Option<String>,
+    /// Replaces the node's findings if `message` is set.
+    #[prost(message, repeated, tag = "25")]
+    pub findings: Vec<NodeFinding>,
     #[prost(message, optional, tag = "4")]
     pub description: Option<NodeDescription>,
     #[prost(string, optional, tag = "5")]

@@ -7,6 +7,7 @@ use crate::cluster_spec::ClusterSpec;
 use crate::id::ClusterId;
 use crate::join_token::JoinToken;
 use crate::probe_key::ProbeKeyRotation;
+use crate::silence::Silence;
 use crate::spec::ServiceSpec;
 use crate::time::Timestamp;
 
@@ -77,6 +78,9 @@ pub struct Cluster {
     /// `worker_token` and `manager_token`.
     #[prost(message, repeated, tag = "21")]
     pub join_tokens: Vec<JoinToken>,
+    /// May include silences that have expired.
+    #[prost(message, repeated, tag = "30")]
+    pub silences: Vec<Silence>,
     /// The state of the probe key rotation, while one is in progress.
     #[prost(message, optional, tag = "22")]
     pub probe_key_rotation: Option<ProbeKeyRotation>,

@@ -43,6 +43,10 @@ pub struct Node {
     pub state: OpenEnum<NodeState>,
     #[prost(string, tag = "11")]
     pub message: String,
+    /// The findings that the node reports about itself and its tasks. They cover every problem in the node's
+    /// own `message`. Empty if the leader has written the message.
+    #[prost(message, repeated, tag = "50")]
+    pub findings: Vec<NodeFinding>,
     /// When the node was marked down. `None` while the node is not down.
     #[prost(int64, optional, tag = "12")]
     pub down_since: Option<Timestamp>,
@@ -255,6 +259,20 @@ impl Unenforced {
         };
         self.all_ports || listed
     }
+}
+
+/// A finding that a node reports. It has no advice, because users must not be told to paste a command that a
+/// worker has chosen.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct NodeFinding {
+    /// See [`crate::api::finding::Finding::id`].
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub text: String,
+    /// The name of the service that the finding concerns. Empty if it concerns the node.
+    #[prost(string, tag = "3")]
+    pub service: String,
 }
 
 /// A disk that is nearly full. Sizes are in bytes.

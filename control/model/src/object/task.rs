@@ -9,7 +9,7 @@ use crate::id::{NodeId, ServiceId, TaskId};
 use crate::json::StringEnum;
 use crate::open_enum::{OpenEnum, OptionalEnum, enum_accessors};
 use crate::spec::{Annotations, EndpointSpec, GenericResource, PortConfig, TaskSpec};
-use crate::time::Timestamp;
+use crate::time::{Nanos, Timestamp};
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(prost_path = "crate::prost_shim")]
@@ -183,6 +183,10 @@ pub struct TaskStatus {
     /// The node reports this, because only the node knows whether the image defines a check.
     #[prost(bool, tag = "9")]
     pub resolves_early: bool,
+    /// The start period of the container's health check, which may come from its image. 0 unless the task is
+    /// STARTING.
+    #[prost(int64, tag = "15")]
+    pub start_period: Nanos,
 }
 
 enum_accessors!(TaskStatus { state / set_state: TaskState });

@@ -213,6 +213,9 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
             field.clone_from(reported);
         }
     }
+    if c.message.is_some() {
+        node.findings.clone_from(&c.findings);
+    }
     if let Some(digest) = &c.trust_digest {
         node.trust_digest.clone_from(digest);
     }

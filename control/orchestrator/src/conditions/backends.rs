@@ -3,6 +3,7 @@
 use skep_model::api::condition::{Condition, Reporting, State};
 use skep_model::*;
 
+use super::silences::is_silenced;
 use super::{cron, services};
 use crate::state::{ClusterState, serving};
 use crate::swarm_summary::ServiceTasks;
@@ -29,4 +30,16 @@ pub fn without_task(state: &ClusterState, service: &Service, now: Timestamp) -> 
         }
     };
     Some(condition.reported(Reporting::ByCause))
+}
+
+/// Like [`without_task`], for the routes of other services. They report the gateway's failure themselves if
+/// that is silenced.
+pub fn without_gateway_task(state: &ClusterState, gateway: &Service, now: Timestamp) -> Option<Condition> {
+    let condition = without_task(state, gateway, now)?;
+    let is_hidden = matches!(&condition.state, State::Failing { findings }
+        if findings.iter().any(|finding| is_silenced(state, &finding.id, &gateway.spec.name, now)));
+    Some(match is_hidden {
+        true => condition.reported(Reporting::Everywhere),
+        false => condition,
+    })
 }

@@ -6,6 +6,7 @@ use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use super::evidence::Evidence;
+use super::node_findings;
 use super::services::{has_paused_task, job_has_no_node, job_is_stuck, job_waits_for_data, node_advice};
 use super::slots::{advice, log_advice, slots};
 use crate::constraint::NO_NODE;
@@ -68,7 +69,8 @@ pub fn condition(
             .or_else(|| job_is_stuck(state, name, &slots(service_tasks), now))
     };
     let problem = job_waits_for_data(state, service_tasks).or_else(|| is_open.then(in_progress).flatten());
-    condition.with_findings(problem, now)
+    let reported = node_findings::of_service(state, service_tasks.service);
+    condition.with_findings(problem.into_iter().chain(reported), now)
 }
 
 /// `results` holds the runs that have a result, newest first.
@@ -119,10 +121,10 @@ fn blocks_schedule(name: &str, status: &CronStatus, now: Timestamp) -> Option<Fi
         "service {name} skips its runs, because one has not ended for {}",
         format_age(age / SECOND)
     );
-    let advice = Advice::new(
-        "if it hangs, start it again",
+    let advice = log_advice(name).or_last_resort(
+        "if the run hangs, start it again",
+        "the run in progress",
         format!("skep cron run --replace {name}"),
     );
-    (is_skipping && age >= MAX_BLOCKING_PERIOD)
-        .then(|| Finding::warning("cron", text, advice.giving_up("the run in progress")))
+    (is_skipping && age >= MAX_BLOCKING_PERIOD).then(|| Finding::warning("cron", text, advice))
 }

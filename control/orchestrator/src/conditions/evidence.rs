@@ -30,7 +30,7 @@ pub struct Evidence {
 
 impl Evidence {
     /// The current time as a timestamp.
-    pub(super) fn time(&self) -> Timestamp {
+    pub fn time(&self) -> Timestamp {
         self.now.saturating_mul(SECOND)
     }
 }

@@ -7,7 +7,7 @@ use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
 use skep_model::{NodeState, Timestamp};
 
-use super::backends::without_task;
+use super::backends::{without_gateway_task, without_task};
 use super::evidence::{Certificate, Evidence};
 use super::slots::log_advice;
 use crate::gateway::{gateway, has_skep_route};
@@ -25,7 +25,7 @@ const LIST_CERTIFICATES: &str = "skep gateway certificate ls";
 /// A route needs a task of the gateway, and a task of its own service that accepts connections.
 pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
-    let no_gateway_task = gateway(state).and_then(|gateway| without_task(state, gateway, now));
+    let no_gateway_task = gateway(state).and_then(|gateway| without_gateway_task(state, gateway, now));
     let mut unreachable = unreachable_services(state);
     let mut first_errors = BTreeMap::from_iter(unreachable.keys().map(|service| (*service, None)));
     for (service, errors) in &evidence.routes {

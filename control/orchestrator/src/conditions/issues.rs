@@ -1,7 +1,37 @@
 //! Lists the problems among the conditions, for `skep status`, alerts and metrics.
 
+use skep_model::Timestamp;
 use skep_model::api::condition::{Condition, Reporting, State};
 use skep_model::api::finding::Finding;
+
+use super::silences::{is_silenced, object_name};
+use crate::state::ClusterState;
+
+/// The result from which `skep status`, `skep doctor`, alerts, metrics and the dashboard derive.
+#[derive(Clone, Debug, Default)]
+pub struct Assessment {
+    pub conditions: Vec<Condition>,
+    /// The issues that are not silenced.
+    pub issues: Vec<HealthIssue>,
+    pub silenced: Vec<HealthIssue>,
+}
+
+impl Assessment {
+    pub(super) fn new(state: &ClusterState, conditions: Vec<Condition>, now: Timestamp) -> Assessment {
+        let mut all = issues(&conditions);
+        for issue in &mut all {
+            issue.finding.object = object_name(state, &issue.object).to_string();
+        }
+        let (silenced, issues) = all
+            .into_iter()
+            .partition(|issue| is_silenced(state, &issue.finding.id, &issue.object, now));
+        Assessment {
+            conditions,
+            issues,
+            silenced,
+        }
+    }
+}
 
 /// One reason why an object is failing or unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]

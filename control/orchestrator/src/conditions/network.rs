@@ -9,7 +9,7 @@ use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use super::evidence::Evidence;
-use super::{backends, nodes};
+use super::{backends, node_findings, nodes};
 use crate::floating_ip::{MODE_LABEL, dsr_failure, format_ip, mode_of};
 use crate::network::encryption::is_encrypted;
 use crate::network::policy;
@@ -23,6 +23,7 @@ const START_OBSERVERS: &str =
 
 /// The enforcement failures that live nodes report, and whether a report is missing.
 struct Enforcement<'a> {
+    state: &'a ClusterState,
     failures: Vec<(&'a Node, &'a Unenforced)>,
     /// A node whose report is missing.
     silent: Option<&'a Node>,
@@ -32,6 +33,7 @@ struct Enforcement<'a> {
 impl<'a> Enforcement<'a> {
     fn new(state: &'a ClusterState, now: Timestamp) -> Enforcement<'a> {
         let mut found = Enforcement {
+            state,
             failures: Vec::new(),
             silent: None,
             now,
@@ -48,19 +50,25 @@ impl<'a> Enforcement<'a> {
         found
     }
 
-    /// The node's own condition reports a failure, with its cause.
+    /// The node's own condition reports a failure, with its cause. If that may be silenced, the object reports
+    /// the failure itself.
     fn condition(&self, object: &str, is_affected: impl Fn(&Unenforced) -> bool) -> Condition {
-        let failure = self
+        let is_silenced = |node: &Node| node_findings::has_silenced(self.state, node, self.now);
+        let failures = self
             .failures
             .iter()
-            .find(|(_, unenforced)| is_affected(unenforced));
+            .filter(|(_, unenforced)| is_affected(unenforced));
+        let failure = failures.min_by_key(|(node, _)| !is_silenced(node));
         match (failure, self.silent) {
             (Some((node, _)), _) => {
                 let name = node_name(node);
                 let text = format!("{object} does not work on node {name}");
                 let advice = Advice::new(format!("find the cause on {name}"), "sudo skep doctor");
                 let finding = Finding::error("node", text, advice);
-                Condition::failing(object, finding, self.now).reported(Reporting::ByCause)
+                Condition::failing(object, finding, self.now).reported(match is_silenced(node) {
+                    true => Reporting::Everywhere,
+                    false => Reporting::ByCause,
+                })
             }
             (None, Some(node)) => {
                 Condition::unknown_because(object, format!("node {} does not confirm it", node_name(node)))
@@ -81,16 +89,24 @@ pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Conditi
     {
         let without_task = backends::without_task(state, service, now);
         let dropped = dsr_is_dropped(state, service);
+        let mut reported = node_findings::of_service(state, service).into_iter();
+        let closed = reported.find(|finding| finding.id == node_findings::WRONG_PORT);
         let mut reporting = Reporting::Everywhere;
         all.extend(service.ports.iter().map(|port| {
             let protocol = port.protocol().as_str();
             let object = format!("{}:{}/{protocol}", service.spec.name, port.published_port);
-            let condition = match &without_task {
-                Some(condition) => Condition {
+            let closed = closed
+                .as_ref()
+                .filter(|_| port.publish_mode() == PublishMode::Ingress);
+            let condition = match (&without_task, closed) {
+                (Some(condition), _) => Condition {
                     object: object.clone(),
                     ..condition.clone()
                 },
-                None => enforcement.condition(&object, |unenforced| unenforced.has_port(port)),
+                (None, Some(finding)) => {
+                    Condition::failing(&object, finding.clone(), now).reported(Reporting::ByCause)
+                }
+                (None, None) => enforcement.condition(&object, |unenforced| unenforced.has_port(port)),
             };
             let is_failing = matches!(condition.state, State::Failing { .. });
             match &dropped {

@@ -8,9 +8,10 @@ use skep_model::api::condition::{Condition, Reporting};
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
-use super::claims;
 use super::evidence::Evidence;
-use crate::state::{By, ClusterState, node_name, should_run};
+use super::{claims, node_findings};
+use crate::constraint::allows_node;
+use crate::state::{By, ClusterState, node_name};
 use crate::swarm_summary::{self, members, quorum};
 use crate::volume::replication::failover::recovery_advice;
 use crate::volume_data::records::placement::DataPlacement;
@@ -34,17 +35,21 @@ fn in_service(state: &ClusterState) -> impl Iterator<Item = &Node> {
 
 /// Whether the swarm depends on a drained node.
 fn is_needed(state: &ClusterState, node: &Node) -> bool {
-    let waits_for_node = |task: &Task| {
-        let record = || DataPlacement::for_task(state, task).record;
-        should_run(task) && task.node_id.is_empty() && record().is_some_and(|data| data.node_id == node.id)
+    let waits_for_node = |task: &Task| match DataPlacement::for_task(state, task).record {
+        Some(data) => data.node_id == node.id,
+        None => {
+            let mut allowed = members(state).filter(|other| allows_node(&task.spec, other));
+            allows_node(&task.spec, node) && allowed.all(is_down)
+        }
     };
+    let mut waiting = (state.tasks.marked(By::Waiting)).filter(|task| task.node_id.is_empty());
+    // The planners replace an observer or a witness that is down. So one that stays is needed.
     node.raft_id != 0
         || node.imported_role.is_some()
         || (state.floating_ips.values()).any(|address| address.observers.contains(&node.index))
         || (state.volume_leases.values()).any(|lease| lease.witnesses.contains(&node.id))
         || (state.volume_replications.values()).any(|replication| replication.to == node.id)
-        || state.volumes.by(By::Node, &node.id).next().is_some()
-            && state.tasks.values().any(|task| waits_for_node(task))
+        || waiting.any(|task| waits_for_node(task))
 }
 
 pub fn nodes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
@@ -56,6 +61,7 @@ pub fn nodes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
 
 pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition {
     let name = node_name(node);
+    let reported = node_findings::of_node(node);
     let finding = match node.state() {
         _ if is_down(node) && node.imported_role.is_some() => Finding::warning(
             "node-down",
@@ -67,12 +73,8 @@ pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition
             format!("node {name} is down"),
             recovery_advice(state, &node.id),
         ),
-        _ if !node.message.is_empty() => Finding::warning(
-            "node",
-            format!("node {name} reports: {}", node.message),
-            Advice::new(format!("find the cause on {name}"), "sudo skep doctor"),
-        ),
-        NodeState::Ready => return Condition::working(&node.id, now),
+        NodeState::Ready => return Condition::working(&node.id, now).with_findings(reported, now),
+        _ if !reported.is_empty() => return Condition::starting(&node.id).with_findings(reported, now),
         // `abandoned_joins.rs` removes a node that stays in this state.
         NodeState::Unknown if !node.had_session => return Condition::starting(&node.id),
         NodeState::Unknown => {

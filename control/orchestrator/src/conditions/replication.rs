@@ -62,9 +62,12 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         let text = format!(
             "{from} has kept {name}. That data may have writes that the standby on {to} lacked when it took over"
         );
-        let explanation =
-            format!("keep it with skep volume forget {name}; or save what you need and remove it");
-        let advice = Advice::new(explanation, format!("skep volume rm {name}")).giving_up("those writes");
+        let explanation = format!("save what you need, or keep it with skep volume forget {name}; find it");
+        let advice = Advice::new(explanation, "skep volume ls").or_last_resort(
+            "if you do not need that data, remove it",
+            "those writes",
+            format!("skep volume rm {name}"),
+        );
         let finding = Finding::warning("volume-retained", text, advice);
         all.push(Condition::failing(&format!("{from}/{name}"), finding, now));
     }

@@ -6,9 +6,10 @@ use skep_model::api::finding::Finding;
 use skep_model::*;
 
 use super::evidence::Evidence;
+use super::node_findings;
 use super::nodes::is_down;
 use super::slots::{
-    START_PERIOD, Slot, advice, cause, has_open_move, log_advice, slots, start_deadline, stays_complete,
+    START_PERIOD, Slot, advice, cause, exit_advice, has_open_move, slots, start_deadline, stays_complete,
 };
 use crate::constraint::{NO_NODE, allows_node};
 use crate::health_check_errors::without_output;
@@ -32,7 +33,7 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
     let slots = slots(service_tasks);
     let crash = slots.iter().find_map(|slot| slot.last_crash(now)).map(|task| {
         let text = format!("service {name} keeps crashing: {}", cause(task));
-        Finding::warning("service", text, log_advice(name))
+        Finding::warning("service", text, exit_advice(name, task))
     });
     let condition = if !service_tasks.is_long_running() {
         let problem = waits_for_duplicate(state, service_tasks)
@@ -55,6 +56,7 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         ..condition
             .with_findings(has_paused_task(state, service_tasks), now)
             .with_findings(update_failed(state, service_tasks), now)
+            .with_findings(node_findings::of_service(state, service_tasks.service), now)
     }
 }
 
@@ -224,8 +226,16 @@ fn job_no_longer_serves(service_tasks: &ServiceTasks) -> Option<Finding> {
     (is_complete && status.completed_tasks > 0 && service_tasks.is_server()).then(|| {
         let name = &spec.name;
         let text = format!("job {name} has completed, so no task serves its ports or routes");
-        let advice = Advice::new("remove the job", format!("docker service rm {name}"));
-        Finding::warning("service", text, advice.giving_up("its logs"))
+        let advice = Advice::new(
+            "remove its ports and routes, or deploy it as a service; see how it ended",
+            format!("docker service ps {name}"),
+        )
+        .or_last_resort(
+            "if you no longer need the job, remove it",
+            "its logs",
+            format!("docker service rm {name}"),
+        );
+        Finding::warning("service", text, advice)
     })
 }
 
@@ -310,17 +320,17 @@ fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<F
         "" => format!("the update of service {name} {what}"),
         reason => format!("the update of service {name} {what}: {reason}"),
     };
-    let advice = match status.state() {
-        UpdateState::Paused if may_roll_back(state, service_tasks) => Advice::new(
-            "fix the cause and update it again; or roll it back",
+    let mut advice = Advice::new(
+        "fix the error of its tasks, and update it again",
+        format!("docker service ps --no-trunc {name}"),
+    );
+    if status.state() == UpdateState::Paused && may_roll_back(state, service_tasks) {
+        advice = advice.or_last_resort(
+            "if the fix takes time, roll the service back",
+            "the new settings",
             format!("docker service rollback --detach {name}"),
-        )
-        .giving_up("the new settings"),
-        _ => Advice::new(
-            "fix the error of its tasks, and update it again",
-            format!("docker service ps --no-trunc {name}"),
-        ),
-    };
+        );
+    }
     Some(Finding::warning("update", text, advice))
 }
 

@@ -41,8 +41,12 @@ fn level_raise_is_near(state: &ClusterState, evidence: &Evidence) -> Option<Find
     let text = format!(
         "the swarm's feature level rises from {from} to {to} by itself in {hours} h, and no node can go back to the previous version of Skep after that"
     );
-    let explanation = "install the previous version on one node to wait longer; or finish the upgrade";
-    let advice = Advice::new(explanation, "skep upgrade finish").giving_up("the way back");
+    let explanation = "install the previous version on one node to wait longer; see the nodes' versions";
+    let advice = Advice::new(explanation, "skep upgrade status").or_last_resort(
+        "if the new version works, finish the upgrade",
+        "the way back",
+        "skep upgrade finish",
+    );
     (left <= LEVEL_NOTICE_SECS).then(|| Finding::warning("feature-level", text, advice))
 }
 

@@ -7,6 +7,7 @@ use skep_model::*;
 
 use crate::crash_loop;
 use crate::health_check_errors::without_output;
+use crate::out_of_memory::{OUT_OF_MEMORY, memory_advice};
 use crate::state::{ClusterState, SlotKey, has_ended, is_assigned, is_completed, should_run, slot_key_of};
 use crate::swarm_summary::ServiceTasks;
 use crate::volume_data::records::placement::DataPlacement;
@@ -113,12 +114,15 @@ impl<'a> Slot<'a> {
 }
 
 /// The time by which the task should run. A task that waits for its health check also gets the check's start
-/// period. The managers know that period only if the service sets it.
+/// period, and gets all of it even after a slow pull of its image.
 pub fn start_deadline(task: &Task) -> Timestamp {
-    let check = task.spec.container.healthcheck.as_ref();
-    let check = check.filter(|_| task.status.state() == TaskState::Starting);
-    let period = START_PERIOD.saturating_add(check.map_or(0, |check| check.start_period));
-    task.meta.created_at.saturating_add(period)
+    let deadline = task.meta.created_at.saturating_add(START_PERIOD);
+    match task.status.start_period {
+        period @ 1.. if task.status.state() == TaskState::Starting => {
+            deadline.max(task.meta.updated_at).saturating_add(period)
+        }
+        _ => deadline,
+    }
 }
 
 /// Whether volumes are about to leave the node.
@@ -153,9 +157,17 @@ pub fn advice(service: &str, task: Option<&Task>) -> Advice {
         );
     }
     let started = task.filter(|task| !task.status.err.starts_with(START_FAILED));
-    match started.map(|task| task.status.state()) {
-        Some(TaskState::Failed | TaskState::Complete) => log_advice(service),
-        _ => Advice::run(format!("docker service ps --no-trunc {service}")),
+    match started.filter(|task| matches!(task.status.state(), TaskState::Failed | TaskState::Complete)) {
+        Some(task) => exit_advice(service, task),
+        None => Advice::run(format!("docker service ps --no-trunc {service}")),
+    }
+}
+
+/// The log does not explain a task that the kernel has killed.
+pub fn exit_advice(service: &str, task: &Task) -> Advice {
+    match task.status.err.contains(OUT_OF_MEMORY) {
+        true => memory_advice(service),
+        false => log_advice(service),
     }
 }
 

@@ -285,11 +285,9 @@ fn reports_unreachable_manager() {
 #[test]
 fn a_lost_manager_is_demoted_before_its_removal() {
     let command = |node| {
-        find(&with_nodes([node]), &later())
-            .remove(0)
-            .finding
-            .advice
-            .command
+        let advice = find(&with_nodes([node]), &later()).remove(0).finding.advice;
+        assert!(advice.command.starts_with("docker node ps "), "{advice}");
+        advice.last_resort.unwrap().command
     };
     let manager = node(3, NodeState::Down);
     let worker = Node {

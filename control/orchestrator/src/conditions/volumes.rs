@@ -109,23 +109,18 @@ fn fresh_finding(state: &ClusterState, record: &VolumeRecord) -> Option<Finding>
     let left = local_volumes::named(state, &record.name)
         .filter(|other| other.hostname == *host && lookup::is_pinned(state, other));
     let mut holders = returned.chain(left.map(|other| &other.node_id));
-    let explanation = match holders.find(|node_id| **node_id != record.node_id) {
-        Some(node_id) => {
-            let node = state.name_of_node(node_id);
-            text += &format!(", which {node} has now");
-            format!(
-                "to return to that data, and give up the later writes, let the tasks run on {node}: {}; or confirm the new data",
-                candidates::choose_node_command(state, record, node_id)
-            )
-        }
-        None => "check the data, then confirm it".to_string(),
-    };
-    let command = candidates::choose_node_command(state, record, &record.node_id);
-    Some(Finding::warning(
-        "volume-fresh",
-        text,
-        Advice::new(explanation, command),
-    ))
+    let confirm = candidates::choose_node_command(state, record, &record.node_id);
+    let mut advice = Advice::new("check the data, then confirm it", confirm);
+    if let Some(node_id) = holders.find(|node_id| **node_id != record.node_id) {
+        let node = state.name_of_node(node_id);
+        text += &format!(", which {node} has now");
+        advice = advice.or_last_resort(
+            format!("if you need the earlier data instead, let the tasks run on {node}"),
+            "the later writes",
+            candidates::choose_node_command(state, record, node_id),
+        );
+    }
+    Some(Finding::warning("volume-fresh", text, advice))
 }
 
 /// Reports the services with one replica that mount a name on another node than its oldest writer does.
@@ -166,10 +161,14 @@ fn split_names(state: &ClusterState) -> Vec<(String, Finding)> {
             state.name_of_node(&other.node_id)
         );
         let advice = Advice::new(
-            "let both run on one node, or rename one volume; or accept it",
+            "let both run on one node, or rename one volume; see the volumes",
+            "skep volume ls",
+        )
+        .or_last_resort(
+            "if the services are meant to see different files, accept it",
+            format!("the pin of {} to its volumes", other.service.name),
             unpin_command(&other.service.name),
         );
-        let advice = advice.giving_up(format!("the pin of {} to its volumes", other.service.name));
         Some((
             object_name(record),
             Finding::warning("volume-split", text, advice),

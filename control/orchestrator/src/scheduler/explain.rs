@@ -160,7 +160,7 @@ fn unavailable(node: &Node) -> Reason {
         (NodeState::Down | NodeState::Disconnected, _) => reason(
             "it is down",
             format!(
-                "start it again; or remove it, and give up the data of its volumes: {}",
+                "start it again; or, if it is lost for good, remove it, and give up the data of its volumes: {}",
                 node_removal_advice(node, name)
             ),
         ),

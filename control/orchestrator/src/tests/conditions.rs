@@ -7,6 +7,7 @@ mod floating_ips;
 mod missing_evidence;
 mod no_task;
 mod quiet;
+mod silences;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

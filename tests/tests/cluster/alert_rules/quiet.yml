@@ -3,7 +3,7 @@
 rule_files: [../../../../packaging/prometheus/skep.rules.yml]
 evaluation_interval: 30s
 tests:
-  - name: a rolling update of ten tasks takes 20 minutes, and each task that is replaced is away for most of its time
+  - name: a rolling update of ten tasks takes 20 minutes, and each task that is replaced is away for most of its time. Another task starts slowly
     interval: 30s
     input_series:
       - {series: 'skep_service_tasks_desired{service="web", mode="replicated"}', values: '10x60'}
@@ -11,17 +11,25 @@ tests:
       - {series: 'skep_service_update_tasks_replaced{service="web"}', values: '_ 0x3 1x3 2x3 3x3 4x3 5x3 6x3 7x3 8x3 9x3 stale'}
       - {series: 'skep_service_tasks_desired{service="stuck", mode="replicated"}', values: '1x60'}
       - {series: 'skep_service_tasks_running{service="stuck", mode="replicated"}', values: '0x60'}
+      - {series: 'skep_health_issue{check="service", object="stuck"}', values: '1x60'}
+      - {series: 'skep_health_issue{check="service", object="web"}', values: '1x60'}
+      - {series: 'skep_service_tasks_desired{service="slow", mode="replicated"}', values: '1x60'}
+      - {series: 'skep_service_tasks_running{service="slow", mode="replicated"}', values: '0x60'}
       - {series: 'skep_managers', values: '1x60'}
     promql_expr_test:
       - expr: count by (alertname, service) (last_over_time(ALERTS{alertstate="firing"}[1h]))
         eval_time: 30m
         exp_samples: [{labels: '{alertname="SkepServiceReplicasMismatch", service="stuck"}', value: 1}]
 
-  - name: a node with ten tasks of a service is started again within 90 seconds, and another one stays away
+  - name: a node with ten tasks of a service is started again within 90 seconds, another one stays away, and a drained one is off
     interval: 30s
     input_series:
-      - {series: 'skep_node_ready{node="one"}', values: '1x10 0x2 1x50'}
-      - {series: 'skep_node_ready{node="two"}', values: '1x10 0x52'}
+      - {series: 'skep_health_issue{check="node-down", object="one"}', values: '_x11 1x2 stale'}
+      - {series: 'skep_health_issue{check="node-down", object="two"}', values: '_x11 1x52'}
+      - {series: 'skep_node_ready{node="drained"}', values: '0x60'}
+      - {series: 'skep_service_tasks_failed_total{service="silenced", mode="replicated"}', values: '0+1x60'}
+      - {series: 'skep_service_tasks_desired{service="silenced", mode="replicated"}', values: '1x60'}
+      - {series: 'skep_silence{check="service", object="silenced"}', values: '1x60'}
       - {series: 'skep_service_tasks_desired{service="web", mode="replicated"}', values: '20x60'}
       - {series: 'skep_service_tasks_running{service="web", mode="replicated"}', values: '20x10 10x4 20x45'}
       - {series: 'skep_service_tasks_failed_total{service="web", mode="replicated"}', values: '0x10 10x50'}

@@ -126,7 +126,7 @@ impl Fixture {
         self.deploy("postgres", &[])?;
         let problem = "service shop_db uses volume shop_data, and service shop_postgres is a duplicate of it";
         self.wait_for_error("shop_postgres", problem)?;
-        check_fault_among_others(self.manager(), problem, Repair::Advice)?;
+        check_fault_among_others(self.manager(), problem, Repair::LastResort)?;
         self.wait_for_error("shop_postgres", "waiting for container shop_db.1.")?;
         // The sidecar has run beside the old container, so it does not wait.
         self.docker("service update --quiet --force --update-monitor 100ms shop_sidecar")?;

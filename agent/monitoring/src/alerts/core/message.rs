@@ -27,6 +27,8 @@ pub struct Alert {
     pub state: State,
     /// Kind of issue, as in docs/reference/troubleshooting.md.
     pub check: String,
+    /// See [`skep_model::api::finding::Finding::object`].
+    pub object: String,
     pub severity: Severity,
     pub text: String,
     pub advice: Advice,
@@ -85,6 +87,7 @@ fn alert((key, issue): &(String, TrackedIssue), state: State) -> Alert {
         id: format!("{key}/{}", issue.since),
         state,
         check: finding.id.clone(),
+        object: finding.object.clone(),
         severity: finding.severity,
         text: finding.text.clone(),
         advice: finding.advice.clone(),

@@ -48,6 +48,7 @@ fn has_text(issue: &TrackedIssue) -> bool {
 fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
     AlertRow {
         check: finding.id.clone(),
+        object: finding.object.clone(),
         severity: finding.severity,
         text: finding.text.clone(),
         advice: finding.advice.clone(),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_model::Silence;
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_orchestrator::conditions::HealthIssue;
@@ -60,7 +61,11 @@ pub struct DueAlerts {
 
 /// Identifies an issue across polls.
 pub fn key(issue: &HealthIssue) -> String {
-    format!("{}/{}", issue.finding.id, issue.object)
+    key_of(&issue.finding.id, &issue.object)
+}
+
+fn key_of(check: &str, object: &str) -> String {
+    format!("{check}/{object}")
 }
 
 impl TrackedIssue {
@@ -135,6 +140,14 @@ impl AlertTracker {
         let new = found.into_iter().take(free_slots);
         self.issues
             .extend(new.map(|(key, current)| (key, TrackedIssue::new(current, now))));
+    }
+
+    /// Stops tracking the silenced issues. They are not announced as resolved, because they may go on. An issue
+    /// that outlasts its silence is a new one.
+    pub fn forget<'a>(&mut self, silences: impl Iterator<Item = &'a Silence>) {
+        for silence in silences {
+            self.issues.remove(&key_of(&silence.check, &silence.object));
+        }
     }
 
     /// Returns the alerts to send now, or `None` if there are none or the retry delay has not passed.

@@ -11,7 +11,7 @@ use skep_model::{
     Availability, Node, NodeState, STACK_LABEL, Service, ServiceId, ServiceMode, StringEnum, TaskId,
     TaskState,
 };
-use skep_orchestrator::conditions::{Evidence, HealthIssue};
+use skep_orchestrator::conditions::{Evidence, HealthIssue, is_reported_by, silences};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
 use skep_orchestrator::swarm_summary::{self, ServiceTasks, members, quorum};
 
@@ -21,6 +21,7 @@ use super::access_and_targets::unique_names;
 #[derive(Clone, Debug, Default)]
 pub struct ManagerMetrics {
     pub evidence: Evidence,
+    /// The issues that are not silenced.
     pub issues: Vec<HealthIssue>,
     pub is_leader: bool,
     /// This manager is the leader, or is in contact with it.
@@ -76,6 +77,7 @@ pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetric
         updates_and_schedules(text, &counted, facts);
         certificates(text, facts);
         health_issues(text, &facts.issues, &names);
+        active_silences(text, state, facts, &names);
     }
     managers(text, state, facts);
 }
@@ -109,6 +111,23 @@ fn health_issues(text: &mut TextEncoder, issues: &[HealthIssue], nodes: &BTreeMa
     }
 }
 
+fn active_silences(
+    text: &mut TextEncoder,
+    state: &ClusterState,
+    facts: &ManagerMetrics,
+    nodes: &BTreeMap<&str, String>,
+) {
+    let help = "1: this check is silenced on this object, so skep_health_issue omits it.";
+    let mut family = text.gauge("skep_silence", help);
+    let series = silences::active(state, facts.evidence.time()).map(|silence| {
+        let object = nodes.get(silence.object.as_str()).unwrap_or(&silence.object);
+        (&silence.check, object)
+    });
+    for (check, object) in series.collect::<BTreeSet<_>>() {
+        family.add(&[("check", check), ("object", object)], 1);
+    }
+}
+
 fn nodes(
     text: &mut TextEncoder,
     state: &ClusterState,
@@ -130,7 +149,11 @@ fn nodes(
     gauge("skep_node_active", help, &is_active);
     let help = "1: the node is up but has a problem. 'skep status' shows it.";
     gauge("skep_node_degraded", help, &|node| {
-        facts.has_issue("node", &node.id)
+        let mut own = facts
+            .issues
+            .iter()
+            .filter(|issue| issue.object == node.id.as_str());
+        own.any(|issue| is_reported_by(node, &issue.finding.id))
     });
 }
 

@@ -199,7 +199,8 @@ impl FaultFormatter<'_> {
                 ),
                 // This is no command to paste, because other nodes show the finding, and must not leave.
                 Advice::from(
-                    "on the host that has a copy of the other's disk, run docker swarm leave --force, and join again",
+                    "switch off the host that has a copy of the other's disk. If it should be a node too, and only there, \
+                     run docker swarm leave --force, and join again",
                 ),
             ),
             ConnectivityFault::Manager { node, address, error } => {

@@ -78,5 +78,5 @@ pub fn ipv6_refused_warning(service: &str, cause: &str) -> Problem {
         "make it listen on [::], or turn IPv6 off for it on a manager",
         command,
     );
-    Problem::warning("ipv4-only", text, advice)
+    Problem::warning("ipv4-only", text, advice).of_service(service)
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use skep_ebpf_loader::Protocol;
 use skep_model::api::advice::Advice;
-use skep_model::{PublishMode, PublishedServiceAssignment, TaskAssignment};
+use skep_model::{PublishedServiceAssignment, TaskAssignment};
 
-use crate::core::ports::{Port, ports_in_mode, protocol_name, ranges};
-use crate::core::problems::{Affected, Problem};
+use crate::core::ports::{Port, protocol_name, ranges};
+use crate::core::problems::Problem;
 
 /// The normal time to start, as for the conditions of services.
 pub const START_PERIOD: Duration = Duration::from_secs(5 * 60);
@@ -72,8 +72,7 @@ fn problem(
         format!("docker service inspect --pretty {name}"),
     );
     let text = format!("service {name} refuses its clients: {cause}");
-    let published = ports_in_mode(&service.ports, PublishMode::Ingress);
-    Problem::warning("wrong-port", text, advice).affecting(published.map(Affected::Port))
+    Problem::warning("wrong-port", text, advice).of_service(name)
 }
 
 /// Formats ports as ranges, such as `5000-5099/udp`.
@@ -144,7 +143,7 @@ mod tests {
             problem.text,
             "service web refuses its clients: it listens on port 80/tcp, but not on 81/tcp"
         );
-        assert_eq!(problem.affected, [Affected::Port(tcp(8081))]);
+        assert_eq!(problem.service, "web");
     }
 
     #[test]

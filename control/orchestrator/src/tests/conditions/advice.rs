@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::Swarm;
+use super::{Swarm, issues};
 
 #[test]
 fn a_missed_run_is_reported_only_while_it_can_be_started() {
@@ -33,7 +33,8 @@ fn a_rollback_is_advised_only_to_a_spec_that_has_not_failed() {
             ..UpdateStatus::default()
         });
         swarm.world.state.services.insert("web".into(), Arc::new(service));
-        swarm.commands().concat().contains("rollback")
+        let mut all = issues(&swarm.conditions()).into_iter();
+        all.any(|issue| issue.finding.advice.to_string().contains("rollback"))
     };
     assert!(advised("advance 1", &["A=1"]));
     assert!(!advised("advance 1", &["A=1", "A=2"]), "A=1 has never run");
@@ -68,4 +69,22 @@ fn the_log_is_advised_only_for_a_task_that_has_run() {
         swarm.world.state.tasks.insert(task.id.clone(), Arc::new(task));
         assert_eq!(swarm.commands(), ["docker service ps --no-trunc web"]);
     }
+}
+
+#[test]
+fn a_task_at_its_memory_limit_is_not_explained_by_its_log() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 1 --restart none;settle;advance 1;task web.1 failed;settle");
+    let mut task = Task::clone(swarm.world.state.tasks.values().next().unwrap());
+    assert_eq!(
+        crate::out_of_memory::cause(&task.spec, 137),
+        None,
+        "there is no limit"
+    );
+    let limits = &mut task.spec.resources.get_or_insert_default().limits;
+    limits.get_or_insert_default().memory = 64 << 20;
+    task.status.err = crate::out_of_memory::cause(&task.spec, 137).unwrap();
+    swarm.world.state.tasks.insert(task.id.clone(), Arc::new(task));
+    assert!(swarm.texts()[0].ends_with("memory limit of 64 MiB"));
+    assert_eq!(swarm.commands(), ["skep stats"]);
 }

@@ -463,7 +463,16 @@ impl Model {
             ["volume-data", "volume-duplicate", "volume-failover", "service"].contains(&finding.id.as_str())
         });
         for finding in &findings {
-            if self.run_command(&finding.advice.to_string(), candidate) {
+            // If there is a last resort, the first command only shows facts.
+            let last_resort = finding
+                .advice
+                .last_resort
+                .as_ref()
+                .map(|last| last.command.clone());
+            if self.run_command(
+                &last_resort.unwrap_or_else(|| finding.advice.to_string()),
+                candidate,
+            ) {
                 return true;
             }
         }

@@ -89,12 +89,17 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
         let record = volumes_on(state, node_id).find(|record| first.volumes.contains(&record.name));
         if let Some(record) = record.filter(|_| is_stuck && !state.may_run(node_id)) {
             let command = candidates::choose_command(&VolumeGroup::for_volume(state, record), record, None);
-            return format!("start {name} again, or let the standby node take the tasks; or run {command}")
-                .into();
+            return format!(
+                "start {name} again, or let the standby node take the tasks; or, if its data is lost for good: {command}"
+            )
+            .into();
         }
-        let explanation = format!("start {name} again; or, if it stays off, fail over to the standby");
-        return Advice::new(explanation, format!("skep volume failover --from {name}"))
-            .giving_up("the writes since its last sync");
+        let explanation = format!("start {name} again; see how old the standby copy is");
+        return Advice::new(explanation, "skep volume replication status").or_last_resort(
+            format!("if {name} stays off, fail over to the standby"),
+            "the writes since its last sync",
+            format!("skep volume failover --from {name}"),
+        );
     }
     let (saved, unsaved): (Vec<_>, Vec<_>) =
         volumes_on(state, node_id).partition(|record| lookup::is_protected(state, record));
@@ -112,11 +117,12 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
         || format!("docker node rm {name}"),
         |node| node_removal_advice(node, name),
     );
-    Advice::new(
-        format!("start {name} again; or, if it is lost for good, {step}"),
+    let explanation = format!("start {name} again; see the tasks that it had");
+    Advice::new(explanation, format!("docker node ps {name}")).or_last_resort(
+        format!("if {name} is lost for good, {step}"),
+        loss,
         removal,
     )
-    .giving_up(loss)
 }
 
 /// Builds the failover of these volumes and of the others in their group. The returned move has no id yet.

@@ -175,11 +175,11 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
                 record.name
             ))
         }
-        Reason::NoFreeNode => Advice::new(
-            "docker swarm join on another host; or share the other volume",
+        Reason::NoFreeNode => Advice::new("add a node", "docker swarm join-token worker").or_last_resort(
+            "if you cannot add one, share the other volume",
+            "the backup",
             format!("skep volume choose {} empty", reference(state, record)),
-        )
-        .giving_up("the backup"),
+        ),
         _ if may_return(state, record, reason) => format!(
             "mount the disk, and restart Docker on {}; or, if the data is lost: {}",
             record.hostname,

@@ -44,10 +44,15 @@ impl Conflict<'_> {
         let name = &self.duplicate.spec.name;
         Advice::new(
             format!(
-                "if both can safely write to the same files, as a database cannot: docker service update --detach \
-                 --label-add {SHARED_LABEL}=true --label-add {KEEP_SHARED_LABEL}=true {}; or remove {name}, which keeps the volume",
+                "if both can safely write to the same files, as a database cannot, give {} the labels \
+                 {SHARED_LABEL}=true and {KEEP_SHARED_LABEL}=true; see the tasks of {name}",
                 self.service.spec.name
             ),
+            format!("docker service ps {name}"),
+        )
+        .or_last_resort(
+            format!("if {name} is no longer needed, remove it"),
+            "that service, but not its volume",
             format!("docker service rm {name}"),
         )
     }

@@ -202,3 +202,18 @@ fn brief_issue_is_not_persisted() {
         "nothing new is to be stored"
     );
 }
+
+#[test]
+fn a_silenced_issue_is_not_resolved_and_fires_again_after_its_silence() {
+    let mut fixture = Fixture::default();
+    fixture.watch(0, 600, |_| true);
+    let silence = Silence {
+        check: "service".into(),
+        object: "web".into(),
+        expires_at: None,
+    };
+    fixture.tracker.forget([&silence].into_iter());
+    fixture.watch(600, 3600, |now| now >= 1800);
+    let expected = [(130, "+service/web"), (1930, "+service/web")];
+    assert_eq!(fixture.sent, expected.map(|(now, text)| (now, text.to_string())));
+}

@@ -1,0 +1,151 @@
+//! Finds the object that a request for a silence means. A mistyped silence would leave the alarm on, so a
+//! request must match a current finding unless it is forced.
+
+use skep_model::api::condition::{Condition, State};
+use skep_model::api::silences::AddSilence;
+use skep_model::api::status::Status;
+use skep_orchestrator::conditions::silences::{is_named, object_name};
+use skep_orchestrator::state::ClusterState;
+
+/// The max number of findings that an error suggests.
+const MAX_SUGGESTIONS: usize = 10;
+
+/// Formats a check and an object as `skep silence` takes them.
+pub fn describe(check: &str, object: &str) -> String {
+    match object {
+        "" => check.to_string(),
+        _ if object.contains(' ') => format!("{check} {object:?}"),
+        _ => format!("{check} {object}"),
+    }
+}
+
+/// Returns the object to store in the silence. `status` is this manager's.
+///
+/// # Errors
+/// The object is unknown or ambiguous, or it has no such finding. The message is user-facing.
+pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> Result<String, String> {
+    let (check, name) = (request.check.as_str(), request.object.as_str());
+    if check.is_empty()
+        || !check
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+    {
+        return Err(format!(
+            "{check:?} is not the name of a finding, such as node-down"
+        ));
+    }
+    let has_finding = |condition: &Condition| matches!(&condition.state, State::Failing { findings } if findings.iter().any(|one| one.id == check));
+    let fails = |object: &str| (status.conditions.iter()).any(|one| one.object == object && has_finding(one));
+    let nodes = Vec::from_iter(state.nodes.keys().filter(|id| is_named(state, id, name)));
+    let object = match nodes[..] {
+        // A service may have the name of a node.
+        _ if fails(name) => name,
+        [id] => id.as_str(),
+        [] if status.conditions.iter().any(|one| one.object == name) => name,
+        [] => {
+            return Err(format!(
+                "no object has the name {name:?}. {}",
+                suggestions(status)
+            ));
+        }
+        _ => {
+            let ids = Vec::from_iter(nodes.iter().map(|id| id.as_str())).join(", ");
+            return Err(format!(
+                "several nodes have the name {name}: use one of the ids {ids}"
+            ));
+        }
+    };
+    let mut listed = status.findings.iter().chain(&status.silenced);
+    let is_listed = listed.any(|one| one.id == check && one.object == object_name(state, object));
+    match request.force || is_listed || fails(object) {
+        true => Ok(object.to_string()),
+        false => Err(format!(
+            "there is no finding {} now: add --force to silence it in advance. {}",
+            describe(check, name),
+            suggestions(status)
+        )),
+    }
+}
+
+fn suggestions(status: &Status) -> String {
+    let findings = status.findings.iter().take(MAX_SUGGESTIONS);
+    let names = Vec::from_iter(findings.map(|finding| describe(&finding.id, &finding.object)));
+    match names.is_empty() {
+        true => "The swarm has no findings".to_string(),
+        false => format!("The swarm has: {}", names.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::api::finding::Finding;
+    use skep_model::{Node, NodeDescription};
+
+    use super::*;
+
+    /// The node `db` is down, and the service `db` fails.
+    fn resolved(check: &str, object: &str, force: bool) -> Result<String, String> {
+        let mut state = ClusterState::default();
+        for (id, hostname) in [("id1", "db"), ("id2", "twin"), ("id3", "twin")] {
+            let description = NodeDescription {
+                hostname: hostname.into(),
+                ..NodeDescription::default()
+            };
+            let node = Node {
+                id: id.into(),
+                description: Some(description),
+                ..Node::default()
+            };
+            state.nodes.insert(id.into(), Arc::new(node));
+        }
+        let finding = |id| Finding {
+            object: "db".into(),
+            ..Finding::warning(id, "", "")
+        };
+        let status = Status {
+            findings: vec![finding("node-down"), finding("service")],
+            conditions: vec![
+                Condition::failing("id1", finding("node-down"), 0),
+                Condition::failing("db", finding("service"), 0),
+                Condition::working("web", 0),
+            ],
+            ..Status::default()
+        };
+        let request = AddSilence {
+            check: check.into(),
+            object: object.into(),
+            duration: None,
+            force,
+        };
+        resolve(&state, &status, &request)
+    }
+
+    #[test]
+    fn a_node_is_stored_by_its_id_and_a_service_by_its_name() {
+        assert_eq!(resolved("node-down", "db", false).unwrap(), "id1");
+        assert_eq!(resolved("service", "db", false).unwrap(), "db");
+        assert_eq!(resolved("service", "web", true).unwrap(), "web");
+        assert_eq!(resolved("node-down", "id3", true).unwrap(), "id3");
+    }
+
+    #[test]
+    fn a_silence_that_would_miss_its_finding_is_refused() {
+        for (check, object, force, expected) in [
+            (
+                "node-dwon",
+                "db",
+                false,
+                "The swarm has: node-down db, service db",
+            ),
+            ("service", "web", false, "add --force"),
+            ("service", "wbe", true, "no object has the name \"wbe\""),
+            ("node-down", "twin", true, "use one of the ids id2, id3"),
+            ("Node Down", "db", true, "is not the name of a finding"),
+        ] {
+            let error = resolved(check, object, force).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
