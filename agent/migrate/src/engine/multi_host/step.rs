@@ -7,12 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use skep_host::say;
-use skep_model::{Availability, Command, NodeId, NodeState, Role, ServiceId, TaskState};
+use skep_model::{Availability, Command, Node, NodeId, NodeState, Role, ServiceId, TaskState};
 use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, is_job};
 use skep_orchestrator::{snapshot, unmigrated_nodes};
@@ -258,11 +258,11 @@ impl Migrator {
                     Some(_) => {}
                     None => self.admit(&observed, backup, host).await?,
                 }
-                let reasons = [status.error_state.as_str(), node.map_or("", |node| &node.message)];
-                match reasons.into_iter().find(|reason| !reason.is_empty()) {
-                    Some(reason) => bail!("{} is not ready in Skep's swarm: {reason}", host.name),
-                    None => bail!("{} is not ready in Skep's swarm", host.name),
-                }
+                Err(not_ready(
+                    &host.name,
+                    &status.error_state,
+                    node.map(|node| &**node),
+                ))
             })
             .await?;
         }
@@ -373,4 +373,39 @@ pub fn first_not_running(
     services
         .iter()
         .find_map(|id| not_running(&observed.skep, id, &record.service_nodes))
+}
+
+/// The error for a host that is not ready after joining. `error_state` is the error of the host's own agent, and
+/// `node` is what the managers know. Only the latter says why a node cannot set up its network.
+fn not_ready(name: &str, error_state: &str, node: Option<&Node>) -> anyhow::Error {
+    let reasons = [error_state, node.map_or("", |node| &node.message)];
+    match reasons.into_iter().find(|reason| !reason.is_empty()) {
+        Some(reason) => anyhow!("{name} is not ready in Skep's swarm: {reason}"),
+        None => anyhow!("{name} is not ready in Skep's swarm"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_host_ends_with_the_reason_why_it_is_not_ready() {
+        let node = Node {
+            message: "UDP port 4789 is in use".to_string(),
+            ..Node::default()
+        };
+        for (error_state, node, end) in [
+            ("", Some(&node), ": UDP port 4789 is in use"),
+            ("no leader", Some(&node), ": no leader"),
+            ("", None, ""),
+        ] {
+            let wait = retry::<()>(SWARM_TIMEOUT, async || Err(not_ready("h1", error_state, node)));
+            let error = format!("{:#}", wait.await.unwrap_err());
+            assert!(
+                error.ends_with(&format!("h1 is not ready in Skep's swarm{end}")),
+                "{error}"
+            );
+        }
+    }
 }
