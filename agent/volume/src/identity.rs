@@ -6,9 +6,11 @@
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
 //! - `removal.rs` tells the managers of `docker volume rm`. `seen_volumes.rs` tells a volume that was removed
 //!   from one whose disk may not be mounted.
+//! - `names.rs` tells the managers the names of the node's volumes, including those without a record.
 //! - `choose_command.rs` serves `skep volume choose` on a manager.
 
 pub mod choose_command;
+mod names;
 pub mod prepare;
 pub mod removal;
 mod seen_volumes;
@@ -17,6 +19,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use skep_common::blocking::{blocking, in_place};
 use skep_host::error_format::chain;
@@ -62,7 +65,11 @@ pub async fn run(context: NodeContext) {
         data_root: OnceCell::new(),
         seen: Mutex::default(),
     };
-    report_loop(&node, desired, statuses).await;
+    tokio::select! {
+        biased;
+        () = report_loop(&node, desired, statuses) => {}
+        () = names::report_loop(&node) => {}
+    }
 }
 
 /// A change in these values triggers an early scan: the node's volumes, and the progress of the tasks that
@@ -178,6 +185,11 @@ struct Node {
 }
 
 impl Node {
+    async fn data_root(&self) -> Result<PathBuf, VolumeError> {
+        let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
+        Ok(self.data_root.get_or_try_init(query_engine).await?.clone())
+    }
+
     /// Returns the volume's state. If a move or a restore has installed the volume's data, also writes the
     /// marker file that identifies the data. Starting a task would write the marker too, but there may be no
     /// task to start.
@@ -249,8 +261,7 @@ impl Host for Node {
                 state: self.state(assignment).await?.into(),
             });
         }
-        let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
-        let data_root = self.data_root.get_or_try_init(query_engine).await?.clone();
+        let data_root = self.data_root().await?;
         let standbys_dir = replication::store::standbys_dir(&data_root, &self.context.cluster_id);
         // A failure to list the markers is not fatal, because the volumes' states must reach the managers
         // even if the disk is dead.
@@ -274,12 +285,30 @@ impl Host for Node {
             statuses,
             markers,
             kind: VolumeReportKind::Scan.into(),
+            names: Vec::new(),
         })
     }
 
     async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError> {
         let sent = self.context.client.report_volumes(report).await;
         sent.map_err(|error| VolumeError::transient(chain(&error)))
+    }
+}
+
+#[async_trait]
+impl names::NameReporter for Node {
+    fn changes(&self) -> BoxStream<'static, ()> {
+        names::changes(&self.store.engine)
+    }
+
+    async fn report_names(&self) -> Result<(), VolumeError> {
+        let data_root = self.data_root().await?;
+        let report = ReportVolumes {
+            names: blocking(move || names::list(&data_root)).await?,
+            kind: VolumeReportKind::Names.into(),
+            ..ReportVolumes::default()
+        };
+        self.send(report).await
     }
 }
 

@@ -99,6 +99,10 @@ pub struct VolumeRecord {
     /// When a pinned task that writes to the volume last started.
     #[prost(int64, tag = "23")]
     pub last_started_at: Timestamp,
+    /// Whether a user has confirmed this data while tasks on other nodes used volumes of the same name. The
+    /// members of a clustered database use one name on purpose.
+    #[prost(bool, tag = "24")]
+    pub is_separate: bool,
 }
 
 enum_accessors!(VolumeRecord {
@@ -310,6 +314,8 @@ pub enum VolumeReportKind {
     Copying = 1,
     /// A user has removed the volumes of `markers` by name.
     Removed = 2,
+    /// The node has the volumes of `names`. The report replaces the node's previous list.
+    Names = 3,
 }
 
 /// A node's report about its volumes.
@@ -331,9 +337,29 @@ pub struct ReportVolumes {
     pub markers: Vec<VolumeMarker>,
     #[prost(message, required, tag = "5")]
     pub kind: OpenEnum<VolumeReportKind>,
+    /// See [`VolumeNames::names`]. Set only for [`VolumeReportKind::Names`].
+    #[prost(string, repeated, tag = "6")]
+    pub names: Vec<String>,
 }
 
 enum_accessors!(ReportVolumes { kind / set_kind: VolumeReportKind });
+
+/// The named local volumes that a node has, with or without a [`VolumeRecord`].
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::prost_shim")]
+pub struct VolumeNames {
+    #[prost(message, required, tag = "1")]
+    pub node_id: NodeId,
+    /// Sorted. A node with more than [`VolumeNames::MAX`] volumes lists the newest ones.
+    #[prost(string, repeated, tag = "2")]
+    pub names: Vec<String>,
+}
+
+impl VolumeNames {
+    pub const MAX: usize = 256;
+    /// A volume's name is the name of a directory, so Linux's `NAME_MAX` limits it.
+    pub const MAX_NAME_BYTES: usize = 255;
+}
 
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(prost_path = "crate::prost_shim")]

@@ -87,6 +87,7 @@ pub fn evaluate(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         volume_moves: _,
         volume_jobs: _,
         volume_scans: _,
+        volume_names: _,
         // Bookkeeping.
         index: _,
         last_node_index: _,

@@ -73,6 +73,8 @@ struct Snapshot {
     volumes: Vec<VolumeRecord>,
     #[prost(btree_map = "string, uint64", tag = "39")]
     volume_scans: BTreeMap<NodeId, u64>,
+    #[prost(message, repeated, tag = "49")]
+    volume_names: Vec<VolumeNames>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -138,6 +140,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         volume_moves: records(&state.volume_moves),
         volumes: records(&state.volumes),
         volume_scans: state.volume_scans.clone(),
+        volume_names: records(&state.volume_names),
         backup_repository: state.backup_repository.as_deref().cloned(),
         volume_jobs: records(&state.volume_jobs),
         replication_interval: state.replication_interval,
@@ -191,6 +194,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         volume_moves: by_id(snapshot.volume_moves, |volume_move| &volume_move.id),
         volumes: by_id(snapshot.volumes, |volume| &volume.id),
         volume_scans: snapshot.volume_scans,
+        volume_names: by_id(snapshot.volume_names, |list| &list.node_id),
         backup_repository: snapshot.backup_repository.map(Arc::new),
         volume_jobs: by_id(snapshot.volume_jobs, |job| &job.id),
         replication_interval: snapshot.replication_interval,

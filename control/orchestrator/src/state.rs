@@ -55,6 +55,8 @@ pub struct ClusterState {
     /// The nodes that have not reported their volumes yet, each with the Raft index at which the scan was
     /// requested.
     pub volume_scans: BTreeMap<NodeId, u64>,
+    /// The volumes that each node has reported by name. No list is empty.
+    pub volume_names: Records<VolumeNames, NodeId>,
     pub backup_repository: Option<Arc<BackupRepository>>,
     pub volume_jobs: BTreeMap<VolumeJobId, Arc<VolumeJob>>,
     /// The default replication interval, for services without a label. 0 disables replication.

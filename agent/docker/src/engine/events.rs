@@ -1,6 +1,7 @@
-//! Streams the Docker Engine's events about containers, and about its own configuration and plugins.
+//! Streams the Docker Engine's events about containers and volumes, and about its own configuration and plugins.
 
 use std::collections::HashMap;
+use std::time::UNIX_EPOCH;
 
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures_util::{Stream, StreamExt};
@@ -29,6 +30,24 @@ impl Engine {
         let stream = docker.events(Some(options));
         Ok(stream.map(|event| match event {
             Ok(_) => Ok(()),
+            Err(source) => Err(engine_error("follow events of", "the Docker Engine", source)),
+        }))
+    }
+
+    /// Streams the names of the volumes that are created or removed from now on. The stream ends when the Engine stops.
+    pub fn volume_events(
+        &self,
+    ) -> Result<impl Stream<Item = Result<String, EngineError>> + use<>, EngineError> {
+        let docker = self.client("follow events of", "the Docker Engine")?;
+        let filters = HashMap::from([("type", vec!["volume"]), ("event", vec!["create", "destroy"])]);
+        // The request is sent only when the stream is polled. `since` covers the time until then.
+        let since = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().to_string();
+        let options = EventsOptionsBuilder::default()
+            .filters(&filters)
+            .since(&since)
+            .build();
+        Ok(docker.events(Some(options)).map(|event| match event {
+            Ok(event) => Ok(event.actor.and_then(|actor| actor.id).unwrap_or_default()),
             Err(source) => Err(engine_error("follow events of", "the Docker Engine", source)),
         }))
     }

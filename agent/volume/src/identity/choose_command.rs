@@ -48,7 +48,7 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
         Decision::Wait(cause, reason) => Some(candidates::problem(state, cause, reason)),
         Decision::Start | Decision::Recover(_) => None,
     };
-    let candidates = candidates::list(state, record).into_iter();
+    let candidates = candidates::list_with_unrecorded(state, record).into_iter();
     Ok(VolumeDescription {
         id: record.id.clone(),
         generation: record.generation,

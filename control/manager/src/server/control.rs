@@ -154,7 +154,7 @@ impl Control for ServerState {
             node_id,
             ..request.into_inner()
         };
-        // Keep only entries about volumes that the swarm knows, so that nothing else reaches the log.
+        // Only entries about volumes that the swarm knows, and a bounded list of names, reach the log.
         let state = self.group.state().borrow().clone();
         let count = report.markers.len();
         // In a scan, the marker of a standby has no name.
@@ -173,7 +173,17 @@ impl Control for ServerState {
             .retain(|status| state.volumes.contains_key(&status.id));
         let is_known = state.volumes.count(By::Node, &report.node_id) > 0
             || state.volume_scans.contains_key(&report.node_id);
-        if !is_known && report.markers.is_empty() {
+        let is_list = report.kind() == VolumeReportKind::Names;
+        report
+            .names
+            .retain(|name| is_list && name.len() <= VolumeNames::MAX_NAME_BYTES);
+        report.names.truncate(VolumeNames::MAX);
+        let stored = state.volume_names.get(&report.node_id);
+        let has_news = match is_list {
+            true => report.names != stored.map_or(&[][..], |list| &list.names),
+            false => is_known || !report.markers.is_empty(),
+        };
+        if !has_news {
             return Ok(Response::new(ProposeResponse {
                 applied: Some(Applied::default()),
             }));

@@ -2,7 +2,7 @@
 //! use. It also fails if a service may have other data than its user expects: after an automatic restore,
 //! after a start without the earlier data, and while services see different volumes of one name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
@@ -18,7 +18,7 @@ use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup::Affinity;
 use crate::volume_data::records::start_decision::Reason;
-use crate::volume_data::records::{candidates, in_use, lookup, placement};
+use crate::volume_data::records::{candidates, in_use, lookup, placement, unrecorded};
 
 /// An automatic restore is reported for this long, unless an operator confirms it.
 const RESTORE_NOTICE_PERIOD: Nanos = 7 * 24 * 3600 * SECOND;
@@ -108,7 +108,9 @@ fn fresh_finding(state: &ClusterState, record: &VolumeRecord) -> Option<Finding>
     let returned = record.replicas.iter().map(|replica| &replica.node_id);
     let left = local_volumes::named(state, &record.name)
         .filter(|other| other.hostname == *host && lookup::is_pinned(state, other));
-    let mut holders = returned.chain(left.map(|other| &other.node_id));
+    let missed = unrecorded::nodes(state, &record.name).into_iter();
+    let missed = missed.filter(|node_id| state.name_of_node(node_id) == host);
+    let mut holders = returned.chain(left.map(|other| &other.node_id)).chain(missed);
     let confirm = candidates::choose_node_command(state, record, &record.node_id);
     let mut advice = Advice::new("check the data, then confirm it", confirm);
     if let Some(node_id) = holders.find(|node_id| **node_id != record.node_id) {
@@ -147,12 +149,26 @@ fn split_names(state: &ClusterState) -> Vec<(String, Finding)> {
             }
         }
     }
-    let finding = |(name, users): (&String, &Vec<(&Task, bool)>)| {
-        let (writer, _) = users.iter().find(|(_, is_written)| *is_written)?;
-        let (other, _) = (users.iter())
-            .find(|(other, _)| other.node_id != writer.node_id && other.service_id != writer.service_id)?;
-        let record = local_volumes::record(state, &writer.node_id, name)
-            .filter(|record| record.state() != VolumeState::External)?;
+    let findings = users
+        .iter()
+        .map(|(name, users)| split_findings(state, name, users));
+    findings.flatten().collect()
+}
+
+/// Returns a finding for each further node on which `users` mount the name, unless a user has confirmed that
+/// node's volume. `users` has the tasks, oldest service first, and whether each writes to the volume.
+fn split_findings(state: &ClusterState, name: &str, users: &[(&Task, bool)]) -> Vec<(String, Finding)> {
+    let record_of = |task: &Task| local_volumes::record(state, &task.node_id, name);
+    let writers = users.iter().filter(|(_, is_written)| *is_written);
+    let writers = writers.filter_map(|(task, _)| Some((task, record_of(task)?)));
+    let first = writers.min_by_key(|(_, record)| record.is_separate);
+    let Some((writer, record)) = first.filter(|(_, record)| record.state() != VolumeState::External) else {
+        return Vec::new();
+    };
+    let mut nodes = BTreeSet::from([&writer.node_id]);
+    let others = users.iter().map(|(other, _)| *other);
+    let others = others.filter(|other| other.service_id != writer.service_id && nodes.insert(&other.node_id));
+    let finding = |other: &Task| {
         let text = format!(
             "services {} on {} and {} on {} see different files in volume {name}",
             writer.service.name,
@@ -160,19 +176,29 @@ fn split_names(state: &ClusterState) -> Vec<(String, Finding)> {
             other.service.name,
             state.name_of_node(&other.node_id)
         );
-        let advice = Advice::new(
-            "let both run on one node, or rename one volume; see the volumes",
-            "skep volume ls",
-        )
-        .or_last_resort(
-            "if the services are meant to see different files, accept it",
-            format!("the pin of {} to its volumes", other.service.name),
-            unpin_command(&other.service.name),
-        );
+        let (object, advice) = match record_of(other) {
+            Some(own) if own.is_separate => return None,
+            Some(own) => {
+                let explanation =
+                    "let both run on one node, or rename one volume; or confirm that this is intended";
+                let command = candidates::choose_node_command(state, own, &own.node_id);
+                (own, Advice::new(explanation, command))
+            }
+            // A service that only reads has no record to confirm.
+            None => {
+                let explanation = "let both run on one node, or rename one volume; see the volumes";
+                let advice = Advice::new(explanation, "skep volume ls").or_last_resort(
+                    "if the services are meant to see different files, accept it",
+                    format!("the pin of {} to its volumes", other.service.name),
+                    unpin_command(&other.service.name),
+                );
+                (record, advice)
+            }
+        };
         Some((
-            object_name(record),
+            object_name(object),
             Finding::warning("volume-split", text, advice),
         ))
     };
-    users.iter().filter_map(finding).collect()
+    others.filter_map(finding).collect()
 }

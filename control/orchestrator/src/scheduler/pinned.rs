@@ -9,7 +9,7 @@ use skep_model::*;
 use super::filter::Filter;
 use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::{ClusterState, node_name};
-use crate::volume_data::records::{candidates, lookup};
+use crate::volume_data::records::{candidates, lookup, unrecorded};
 
 /// Returns the error of a task that is pinned to the volume, if the volume's `node` fails `filter`. The volume
 /// and the node come first, because `docker service ps` shows only 30 characters by default.
@@ -127,13 +127,14 @@ pub fn unpin_command(service: &str) -> String {
 /// The choice to use the volume of a node that the task's constraints allow. A user adds a constraint if the
 /// task has started on the wrong node, away from data that the managers have no record of.
 pub fn adopt_advice(state: &ClusterState, task: &Task, record: &VolumeRecord) -> Option<String> {
-    let mut allowed = state
-        .ready_nodes()
-        .filter(|node| lookup::allows(state, task, &node.id));
-    let node = allowed.next()?;
-    let name = match allowed.next() {
-        Some(_) => "NODE",
-        None => candidates::node_reference(state, &node.id),
+    let ready = state.ready_nodes().map(|node| &node.id);
+    let allowed = Vec::from_iter(ready.filter(|id| lookup::allows(state, task, id)));
+    let mut with_volume = unrecorded::nodes(state, &record.name);
+    with_volume.retain(|id| allowed.contains(id));
+    let name = match (&allowed[..], &with_volume[..]) {
+        ([], _) => return None,
+        ([only], _) | (_, [only]) => candidates::node_reference(state, only),
+        _ => "NODE",
     };
     Some(format!(
         "if {name} has the right data, use that instead: skep volume choose {} node:{name}",

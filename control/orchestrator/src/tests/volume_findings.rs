@@ -7,6 +7,8 @@ use super::volume_backups::{accept, add_node};
 use super::world::{World, service_spec};
 use crate::conditions::{Evidence, evaluate, issues};
 use crate::volume::deploy_warnings::warnings;
+use crate::volume_data::local_volumes;
+use crate::volume_data::records::candidates;
 
 const ON_N2: (&str, &str) = ("constraint", "node.hostname==n2");
 
@@ -44,6 +46,102 @@ fn findings(world: &World) -> String {
         .map(|issue| issue.finding);
     let of_volumes = all.filter(|finding| finding.id.starts_with("volume-"));
     Vec::from_iter(of_volumes.map(|finding| finding.to_line())).join("\n")
+}
+
+/// Runs `skep volume choose` for the node's own volume `data`.
+fn confirm(world: &mut World, node: &str) {
+    let record = local_volumes::record(&world.state, &node.into(), "data").unwrap();
+    let choice = ChooseVolume {
+        id: record.id.clone(),
+        generation: record.generation,
+        source: VolumeSource::Existing.into(),
+        node_id: node.into(),
+        ..ChooseVolume::default()
+    };
+    accept(world, Change::ChooseVolume(choice));
+    world.settle();
+}
+
+fn report_name(world: &mut World, node: &str, name: &str) {
+    let report = ReportVolumes {
+        node_id: node.into(),
+        kind: VolumeReportKind::Names.into(),
+        names: vec![name.to_string()],
+        ..ReportVolumes::default()
+    };
+    accept(world, Change::ReportVolumes(report));
+}
+
+#[test]
+fn one_name_on_several_nodes_is_confirmed_without_losing_a_pin() {
+    const ON_N3: (&str, &str) = ("constraint", "node.hostname==n3");
+    let mut world = world();
+    add_node(&mut world, "n3");
+    create(&mut world, "db2", &[ON_N2]);
+    create(&mut world, "db3", &[ON_N3]);
+    let tasks = world.state.tasks.clone();
+    for (node, count) in [("n2", 2), ("n3", 1)] {
+        let found = findings(&world);
+        assert!(
+            found.lines().count() == count && found.contains(&format!("node:{node}")),
+            "{found}"
+        );
+        confirm(&mut world, node);
+    }
+    assert_eq!((findings(&world).as_str(), &world.state.tasks), ("", &tasks));
+    // A new deployment creates the services in any order.
+    for id in ["db", "db2", "db3"] {
+        accept(&mut world, Change::RemoveService(RemoveService { id: id.into() }));
+    }
+    world.settle();
+    create(&mut world, "db3", &[ON_N3]);
+    create(&mut world, "db2", &[ON_N2]);
+    create(&mut world, "db", &[]);
+    assert_eq!(findings(&world), "");
+}
+
+#[test]
+fn an_unrecorded_volume_is_preferred_only_if_it_is_the_only_one_of_its_name() {
+    let start = |nodes: &[&str], options: &[(&str, &str)]| {
+        let mut world = World::new();
+        ["n1", "n2", "n3"]
+            .into_iter()
+            .for_each(|node| add_node(&mut world, node));
+        nodes
+            .iter()
+            .for_each(|node| report_name(&mut world, node, "data"));
+        create(&mut world, "db", options);
+        assert_eq!(findings(&world), "");
+        world.state.volumes.values().next().unwrap().hostname.clone()
+    };
+    assert_eq!(start(&["n3"], &[]), "n3");
+    assert_eq!(start(&["n2", "n3"], &[]), "n1");
+    assert_eq!(start(&["n3"], &[ON_N2]), "n2");
+}
+
+#[test]
+fn an_unrecorded_volume_is_offered_if_its_name_has_a_record() {
+    let mut world = world();
+    add_node(&mut world, "n3");
+    report_name(&mut world, "n3", "data");
+    let away = spec("db", &[("constraint", "node.hostname!=n1")]);
+    let warned = warnings(&world.state, &away, world.now).concat();
+    assert!(warned.contains("Choices: if n3 has the right data"), "{warned}");
+    let record = world.state.volumes.values().next().unwrap();
+    let all = candidates::list_with_unrecorded(&world.state, record).into_iter();
+    assert_eq!(
+        Vec::from_iter(all.map(|candidate| candidate.name)),
+        ["node:n1", "node:n3", "empty"]
+    );
+}
+
+#[test]
+fn a_trailing_slash_does_not_hide_a_duplicate() {
+    let world = world();
+    let mut renamed = spec("new", &[("program", "db")]);
+    renamed.task.container.mounts[0].target.push('/');
+    let warned = warnings(&world.state, &renamed, world.now + SECOND).concat();
+    assert!(warned.contains("is a duplicate"), "{warned}");
 }
 
 #[test]
@@ -85,14 +183,7 @@ fn a_rename_away_from_the_data_is_reported_until_it_is_confirmed() {
         found.contains(&format!("confirm it: skep volume choose {} node:n2;", record.id)),
         "{found}"
     );
-    let confirm = ChooseVolume {
-        id: record.id.clone(),
-        generation: record.generation,
-        source: VolumeSource::Existing.into(),
-        node_id: "n2".into(),
-        ..ChooseVolume::default()
-    };
-    accept(&mut world, Change::ChooseVolume(confirm));
+    confirm(&mut world, "n2");
     assert_eq!(findings(&world), "");
 }
 

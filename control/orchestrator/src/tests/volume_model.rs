@@ -4,8 +4,9 @@
 //!
 //! `oracle.rs` keeps its own record of the newest data, and checks each start of a pinned task. `rule.rs`
 //! decides which tasks are pinned, and checks that no other task waits. `writers.rs` checks that no service
-//! writes beside its predecessor, and `unmounted.rs` that no empty start is silent. `host.rs` simulates the agents, and
-//! `events.rs` and `services.rs` the people. `cargo xtask test properties --part volume_model --minutes 10`
+//! writes beside its predecessor, `unmounted.rs` that no empty start is silent, and `unrecorded.rs` that a service
+//! finds data that was copied by hand. `host.rs` simulates the agents, and `events.rs` and `services.rs` the people.
+//! `cargo xtask test properties --part volume_model --minutes 10`
 //! runs other histories.
 
 mod cases;
@@ -17,6 +18,7 @@ mod rule;
 mod rule_cases;
 mod services;
 mod unmounted;
+mod unrecorded;
 mod writers;
 
 use std::collections::BTreeMap;
@@ -54,6 +56,8 @@ struct Model {
     has_rule: bool,
     /// False takes out the nodes' wait for a predecessor.
     awaits_predecessors: bool,
+    /// False takes out the nodes' reports of their volumes' names.
+    reports_names: bool,
     /// The number of rounds for which a container keeps writing after its stop signal.
     stop_rounds: u32,
     losses: Losses,
@@ -72,6 +76,7 @@ impl Model {
             saved_state: None,
             has_rule,
             awaits_predecessors: true,
+            reports_names: true,
             stop_rounds: 0,
             losses: Losses::default(),
             last_id: 0,

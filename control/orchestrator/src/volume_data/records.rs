@@ -11,6 +11,7 @@
 //! - `start_decision.rs` implements the rule. `placement.rs` turns its result into a node, and
 //!   `candidates.rs` into a message for users. `volume/data_choice.rs` applies a user's choice.
 //! - `duplicates.rs` keeps a renamed service off the volume while its old name still has replicas.
+//! - `unrecorded.rs` finds the volumes that exist without a record, so that a first task starts on them.
 //! - `in_use.rs` finds the unavailable volumes that something needs.
 //! - `assignments.rs` sends each node the markers to expect. `verify_on_node.rs` runs on the node, and
 //!   compares them with the disk.
@@ -26,4 +27,5 @@ pub mod pins;
 pub(crate) mod placement;
 pub mod service_groups;
 pub mod start_decision;
+pub mod unrecorded;
 pub mod verify_on_node;

@@ -2,6 +2,7 @@
 //! another node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use skep_model::*;
 
@@ -51,8 +52,18 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> 
                 }
             }
         }
+        VolumeReportKind::Names => store_names(state, c),
     }
     Ok(Applied::default())
+}
+
+fn store_names(state: &mut ClusterState, c: &ReportVolumes) {
+    let names = Vec::from_iter(BTreeSet::from_iter(c.names.iter().cloned()));
+    let node_id = c.node_id.clone();
+    match names.is_empty() {
+        true => state.volume_names.remove(&node_id),
+        false => (state.volume_names).insert(node_id.clone(), Arc::new(VolumeNames { node_id, names })),
+    };
 }
 
 fn is_plausible(marker: &VolumeMarker) -> bool {
@@ -231,6 +242,7 @@ fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &VolumeId) {
 /// their data. Call this after the node was removed.
 pub fn on_node_removed(state: &mut ClusterState, at: ApplyContext, node: &Node) {
     state.volume_scans.remove(&node.id);
+    state.volume_names.remove(&node.id);
     for id in set_replicas(state, &node.id, &[]) {
         if state
             .volumes

@@ -12,7 +12,7 @@ use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup::{Affinity, LocalMount};
 use crate::volume_data::records::start_decision::{Decision, decide, may_adopt};
-use crate::volume_data::records::{lookup, pins};
+use crate::volume_data::records::{lookup, pins, unrecorded};
 
 /// Pins a new task's slot to its volumes, and stores the volumes' node in the task.
 pub fn on_created(state: &mut ClusterState, at: ApplyContext, task: &mut Task) {
@@ -73,7 +73,7 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &TaskId)
     }
     for mount in mounts.iter().filter(|mount| mount.needs_record()) {
         if local_volumes::record(state, &task.node_id, &mount.name).is_none() {
-            let earlier_host = abandoned_host(state, mount);
+            let earlier_host = abandoned_host(state, mount).or_else(|| missed_host(state, &task, mount));
             let id = create(state, at, &task.node_id, &mount.name);
             update(state, &id, |record| record.earlier_host = earlier_host);
         }
@@ -105,6 +105,17 @@ fn abandoned_host(state: &ClusterState, mount: &LocalMount) -> Option<String> {
         .filter(is_abandoned)
         .max_by_key(|record| record.last_started_at)?;
     Some(newest.hostname.clone())
+}
+
+/// Returns the only host with an unrecorded volume of the mount's name, if the task is about to own a new volume
+/// elsewhere, for example because that host is down. Constraints that rule the host out are the user's choice.
+fn missed_host(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<String> {
+    let node_id = unrecorded::only_node(state, &mount.name).filter(|id| **id != task.node_id)?;
+    // Docker also creates a volume for a task that only reads it.
+    let mut users = local_volumes::live_users(state, node_id, std::slice::from_ref(&mount.name));
+    let is_missed =
+        mount.affinity == Affinity::Owner && lookup::allows(state, task, node_id) && users.next().is_none();
+    is_missed.then(|| state.name_of_node(node_id).to_string())
 }
 
 /// Relocates the volume `id`, which has no data, to the task's node. There is one exception: that node

@@ -75,7 +75,10 @@ fn choose_node(
     for volume in &group.volumes {
         let is_here = volume.node_id == node_id;
         if is_here && volume.state() == VolumeState::InPlace && !volume.is_unverified {
+            let mut others = local_volumes::named(before, &volume.name).filter(|other| other.id != volume.id);
+            let is_separate = others.any(|other| lookup::live_tasks(before, other).next().is_some());
             update(state, &volume.id, |record| {
+                record.is_separate |= is_separate;
                 record.restored = None;
                 record.earlier_host = None;
             });

@@ -139,6 +139,7 @@ impl Model {
             .values()
             .for_each(|copy| self.run_copy(host, &items, copy));
         self.report_volumes(host, &items);
+        self.report_names(host);
         self.write_volumes(host);
     }
 

@@ -84,7 +84,7 @@ impl Model {
         }
     }
 
-    fn fresh_findings(&self) -> Vec<String> {
+    pub fn fresh_findings(&self) -> Vec<String> {
         let evidence = Evidence {
             now: self.world.now / SECOND,
             ..Evidence::default()

@@ -5,8 +5,8 @@ use skep_model::api::advice::Advice;
 use skep_model::*;
 
 use super::group::VolumeGroup;
-use super::lookup;
 use super::start_decision::Reason;
+use super::{lookup, unrecorded};
 use crate::duration_format::format_age;
 use crate::state::ClusterState;
 use crate::volume_data::local_volumes;
@@ -82,6 +82,24 @@ pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
         None => {}
     }
     add("empty".to_string(), "no data", None);
+    all
+}
+
+/// Like [`list`], but also with the unrecorded volumes of the same name, before `empty`. A waiting task does not
+/// list these, because every node on which a reader has run has one.
+pub fn list_with_unrecorded(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
+    let mut all = list(state, record);
+    for node_id in unrecorded::nodes(state, &record.name) {
+        let name = format!("node:{}", node_reference(state, node_id));
+        if state.may_run(node_id) && all.iter().all(|candidate| candidate.name != name) {
+            let candidate = Candidate {
+                name,
+                description: "a volume without a record, which may be empty".to_string(),
+                at: None,
+            };
+            all.insert(all.len() - 1, candidate);
+        }
+    }
     all
 }
 

@@ -134,7 +134,8 @@ fn is_duplicate(service: &Service, other: &Service, mount: &Mount) -> bool {
     let [ours, theirs] = [service, other].map(|service| &service.spec.task.container);
     let is_same_mount = |theirs: &Mount| {
         !theirs.read_only
-            && (&theirs.source, &theirs.target) == (&mount.source, &mount.target)
+            && theirs.source == mount.source
+            && theirs.target.trim_end_matches('/') == mount.target.trim_end_matches('/')
             && theirs.volume.subpath == mount.volume.subpath
     };
     service.id != other.id

@@ -8,7 +8,7 @@ use skep_model::*;
 use super::group::VolumeGroup;
 use super::lookup::Affinity;
 use super::start_decision::{Decision, Reason, decide};
-use super::{assignments, candidates, duplicates, lookup, pins, service_groups};
+use super::{assignments, candidates, duplicates, lookup, pins, service_groups, unrecorded};
 use crate::host_ports::host_ports;
 use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::{ClusterState, occupies_slot, should_run};
@@ -92,8 +92,9 @@ impl<'a> DataPlacement<'a> {
 pub struct DataPreference<'a> {
     /// The node where the task's slot ran last.
     pub previous: Option<&'a NodeId>,
-    /// If the slot has not run yet, the nodes that have a volume with one of the task's names. If there
-    /// are none, the nodes on which other services already read a volume that the task will create.
+    /// If the slot has not run yet, the nodes that have a volume with one of the task's names, also the only
+    /// node that has one without a record. If there are none, the nodes on which other services already
+    /// read a volume that the task will create.
     pub others: BTreeSet<&'a NodeId>,
 }
 
@@ -110,6 +111,10 @@ impl<'a> DataPreference<'a> {
             let with_data = records
                 .filter(|record| record.state() != VolumeState::External && lookup::is_pinned(state, record));
             preference.others = with_data.map(|record| &record.node_id).collect();
+            let found = mounts
+                .iter()
+                .filter_map(|mount| unrecorded::only_node(state, &mount.name));
+            preference.others.extend(found);
             let pinning = mounts.iter().filter(|mount| mount.creates_pin());
             let names = BTreeSet::from_iter(pinning.map(|mount| mount.name.as_str()));
             if preference.others.is_empty() && !names.is_empty() {
