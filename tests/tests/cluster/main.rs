@@ -59,6 +59,7 @@ fn main() -> ExitCode {
                         autolock_quorum::TESTS,
                         volumes::newest_data::TESTS,
                         volumes::older_data::TESTS,
+                        volumes::one_name::TESTS,
                         volumes::readers::TESTS,
                         volumes::two_writers::TESTS,
                         volumes::unmounted::TESTS,

@@ -11,6 +11,7 @@ pub mod disk_full;
 mod fixture;
 pub mod newest_data;
 pub mod older_data;
+pub mod one_name;
 pub mod readers;
 mod replication;
 pub mod two_writers;

@@ -52,6 +52,7 @@ pub const TESTS: &[Test<Fixture>] = &[
         "compose_completes_only_a_script",
         rollout::only_a_script_completes,
     ),
+    slow("compose_runs_a_lost_job_again", rollout::a_lost_job_runs_again),
     slow(
         "compose_rolls_a_broken_version_back",
         rollout::a_broken_version_is_rolled_back,

@@ -250,3 +250,43 @@ pub fn a_takeover_builds_while_compose_runs(fixture: &Fixture) -> Result<()> {
     node.engine(&["image", "rm", "take-app"])?.ok()?;
     remove_volume(fixture, "take_data")
 }
+
+/// The job's node is drained. To the deployment, that is the same as its death, but the node can be used again.
+pub fn a_lost_job_runs_again(fixture: &Fixture) -> Result<()> {
+    const FILE: &str = r#"services:
+  migrate: {image: busybox, command: "sh -c 'until test -e /go; do sleep 0.1; done'", stop_grace_period: 0s}
+  web:
+    image: busybox
+    command: sleep 999
+    stop_grace_period: 0s
+    depends_on: {migrate: {condition: service_completed_successfully}}
+"#;
+    let project = Project::new(fixture, "lostjob")?;
+    project.write("compose.yaml", FILE)?;
+    let wait_for_run = |earlier_node: usize| {
+        let run = until("a run of the job", DEFAULT_TIMEOUT, || {
+            let tasks = swarm::containers(&fixture.cluster, "lostjob_migrate")?;
+            Ok(tasks.into_iter().find(|task| task.node != earlier_node))
+        });
+        run.map(|(task, _)| task)
+    };
+    let (node, output) = std::thread::scope(|scope| {
+        let deployment = scope.spawn(|| project.deploy(&[]));
+        let first = wait_for_run(0)?;
+        let node = fixture.node(first.node).name();
+        fixture.docker(&["node", "update", "--availability", "drain", node])?;
+        let second = wait_for_run(first.node);
+        fixture.docker(&["node", "update", "--availability", "active", node])?;
+        let second = second?;
+        // The container may exit before the command does.
+        fixture
+            .node(second.node)
+            .engine(&["exec", "--detach", &second.id, "touch", "/go"])?
+            .ok()?;
+        anyhow::Ok((node, deployment.join().expect("the deployment does not panic")?))
+    })?;
+    let notice = format!("its node {node} is down or drained, so the job runs again");
+    ensure!(output.success() && output.stderr.contains(&notice), "{output}");
+    fixture.docker(&["stack", "rm", "lostjob"])?;
+    swarm::wait_for_removal(&fixture.cluster, "lostjob_web", DEFAULT_TIMEOUT)
+}
