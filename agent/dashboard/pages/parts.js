@@ -72,12 +72,14 @@ function Linked({ text }) {
   });
 }
 
+const LEVELS = { error: "Error", warning: "Warning", silenced: "Silenced" };
+
 export function Findings({ all }) {
   if (all.length === 0) return null;
   return html`<ul class="findings" aria-label="What is wrong">
     ${all.map(
       (finding) => html`<li class=${finding.severity} key=${finding.text}>
-        <span class="level">${finding.severity === "error" ? "Error" : "Warning"}</span>
+        <span class="level">${LEVELS[finding.severity]}</span>
         <span class="what"><${Linked} text=${finding.text} /></span>
         <${Advice} advice=${finding.advice} />
       </li>`,

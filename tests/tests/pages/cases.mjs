@@ -110,10 +110,12 @@ async function texts({ manager, page, open }) {
   const state = swarm(["node1"], [["web", 2]]);
   Object.assign(state.tasks["t0.1"], { state: "failed", message: evil });
   state.swarm.findings = [{ severity: "error", text: evil, advice: { command: "docker ps" } }];
+  state.swarm.silenced = [{ severity: "error", text: "a known problem", advice: {} }];
   state.nodes.n0.labels = { [evil]: evil };
   manager.show(state);
   await open();
   await page.locator(".findings").getByText(evil).waitFor();
+  await page.locator(".findings .silenced", { hasText: "Silenced" }).getByText("a known problem").waitFor();
   await page.getByRole("link", { name: "web.1 failed" }).click();
   await page.locator("td").getByText(evil).waitFor();
   await page.locator(".lines").getByText("<b>not bold</b>").waitFor({ state: "attached" });

@@ -153,7 +153,7 @@ export function headline(state, model) {
   return wanted === 1 ? "1 task running" : `All ${count(wanted)} tasks running`;
 }
 
-/** Returns the swarm's findings and packet drops, with errors first. */
+/** Returns the swarm's findings and packet drops, with errors first and silenced findings last. */
 export function findings(state, edges) {
   const reported = (state.swarm.findings || []).map((finding) => ({ ...finding }));
   const drops = edges
@@ -167,5 +167,6 @@ export function findings(state, edges) {
       };
     });
   const rank = (finding) => (finding.severity === "error" ? 0 : 1);
-  return [...reported, ...drops].sort((a, b) => rank(a) - rank(b));
+  const silenced = (state.swarm.silenced || []).map(({ text }) => ({ severity: "silenced", text, advice: {} }));
+  return [...[...reported, ...drops].sort((a, b) => rank(a) - rank(b)), ...silenced];
 }
