@@ -102,6 +102,7 @@ pub fn load(files: &TaskFiles) -> Result<Vec<(Container, Process)>, FileError> {
             phase: Phase::Running { pid: process.pid() },
             is_paused: false,
             health: Health::Unchecked,
+            start_period: 0,
             health_output: String::new(),
             is_data_non_local: false,
             dynamic_ports: Vec::new(),

@@ -112,7 +112,7 @@ mod tests {
             published_port: 8081,
             target_port: 81,
             protocol: skep_model::Protocol::Tcp.into(),
-            publish_mode: PublishMode::Ingress.into(),
+            publish_mode: skep_model::PublishMode::Ingress.into(),
             ..PortConfig::default()
         };
         PublishedServiceAssignment {
