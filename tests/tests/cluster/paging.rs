@@ -174,7 +174,10 @@ fn wrong_clock(manager: &Node, worker: &Node, webhook: &Webhook) -> Result<()> {
     worker.set_clock(300)?;
     wait_for_fault(manager, &format!("node node3 reports: {TEXT}"))?;
     wait_for_alert(webhook, "firing clock node3")?;
-    worker.skep_output(&["doctor"])?.refused()?;
+    // The doctor also checks the machine that runs the test, so its exit code says nothing about the clock.
+    let doctor = || Ok::<_, anyhow::Error>(worker.skep_output(&["doctor"])?.stdout);
+    let report = doctor()?;
+    ensure!(report.contains(&format!("error clock: {TEXT}")), "{report}");
     let error = manager
         .skep_output(&["silence", "add", "clok", "node3"])?
         .refused()?;
@@ -189,8 +192,9 @@ fn wrong_clock(manager: &Node, worker: &Node, webhook: &Webhook) -> Result<()> {
         let status = run(node, "skep status")?;
         ensure!(status.contains("silenced: clock node3"), "{status}");
     }
-    let doctor = run(worker, "skep doctor")?;
-    ensure!(doctor.contains(&format!("silenced clock: {TEXT}")), "{doctor}");
+    let report = doctor()?;
+    let is_silenced = report.contains(&format!("silenced clock: {TEXT}"));
+    ensure!(is_silenced && !report.contains("error clock"), "{report}");
     let listed = run(manager, "skep silence ls")?;
     ensure!(listed.contains(TEXT), "{listed}");
     check_other_views(manager)?;

@@ -59,9 +59,12 @@ fn without_strings(query: &str) -> String {
 
 /// Returns the errors in a query. `shown` lists the labels that its legends and annotations use.
 fn query_errors(known: &MetricLabels, query: &str, shown: &[&str]) -> Vec<String> {
+    // `label_replace(..., "NAME", "$1", ...)` adds a label.
+    let replaced = query.match_indices("\", \"$1\"");
+    let mut labels = BTreeSet::from_iter(replaced.filter_map(|(at, _)| query[..at].rsplit('"').next()));
+    labels.extend(TARGET_LABELS);
     let query = without_strings(query);
     let mut errors = Vec::new();
-    let mut labels: BTreeSet<&str> = TARGET_LABELS.into();
     let mut used: Vec<String> = shown.iter().map(ToString::to_string).collect();
     let words = query.match_indices(|c: char| c.is_ascii_alphabetic());
     let word_starts =
@@ -86,7 +89,8 @@ fn query_errors(known: &MetricLabels, query: &str, shown: &[&str]) -> Vec<String
                 inside
                     .unwrap_or("")
                     .split(',')
-                    .map(|label| label.trim().to_string()),
+                    .map(|label| label.trim().to_string())
+                    .filter(|label| !label.is_empty()),
             );
         }
     }
