@@ -2,6 +2,7 @@
 //! manager, and a silence applies to every view.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -220,7 +221,7 @@ fn check_other_views(manager: &Node) -> Result<()> {
         );
         let stream = curl("--unix-socket /run/skep/docker.sock http://docker/skep/watch")?;
         ensure!(
-            stream.contains(r#""health":"healthy","findings":[],"silenced":[{"#),
+            stream.contains(r#""findings":[],"health":"healthy""#) && stream.contains(r#""silenced":[{"#),
             "{stream}"
         );
         Ok(Some(()))
@@ -240,7 +241,9 @@ fn fail_nightly_backup(node: &Node) -> Result<()> {
 /// Schedules backups of a volume on `node2`, and removes their repository.
 fn lose_backup_repository(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(2);
-    let repository = cluster.directory().join("repository");
+    // Each node has its own /run, but all see this directory.
+    let data = Path::new("/var/lib").join(cluster.directory().strip_prefix("/run")?);
+    let repository = data.join("repository");
     let path = repository.to_str().context("the path is not UTF-8")?;
     node.skep(&["volume", "backup", "on", path, "--schedule", "* * * * *"])?;
     fs::remove_dir_all(&repository)?;
