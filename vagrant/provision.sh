@@ -6,4 +6,5 @@ if ! command -v dockerd >/dev/null; then
 	apt-get update -q
 	apt-get install --quiet --yes --no-install-recommends docker.io
 fi
-apt-get install --quiet --yes --no-install-recommends "$1"
+# Development builds share one version.
+apt-get install --quiet --yes --no-install-recommends --reinstall "$1"
