@@ -155,6 +155,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let hairpin = hairpin_chains(inputs, &open);
     let marks = mark_chains::chains();
     let connected_udp = connected_udp_chain(inputs);
+    let loopback_ports = loopback_port_rules(inputs);
     format!(
         "table inet {TABLE}
 delete table inet {TABLE}
@@ -166,7 +167,7 @@ table inet {TABLE} {{
 \t\tip daddr {node} udp dport {data_path_port} notrack accept
 \t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
 \t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
-\t\tmeta mark {UNFILTERED_MARK:#x} counter drop
+{loopback_ports}\t\tmeta mark {UNFILTERED_MARK:#x} counter drop
 \t}}
 \tchain skep_raw_output {{
 \t\t{OUTPUT_RAW}
@@ -346,6 +347,19 @@ fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
             format!("\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {ports} dnat ip to {mesh}\n")
         })
         .collect()
+}
+
+/// Returns the rules that close the ports on the loopback to other interfaces. With `route_localnet`, the
+/// packets of other hosts would reach the proxy of such a port.
+fn loopback_port_rules(inputs: &FirewallInputs<'_>) -> String {
+    let records = inputs.locals.iter().flat_map(|local| &local.ports);
+    let rule = |record: &PortRecord| {
+        let protocol = protocol_name(record.port().protocol);
+        let (address, port) = (record.host_ip, record.host_port);
+        format!("\t\tiifname != \"lo\" ip daddr {address} {protocol} dport {port} counter drop\n")
+    };
+    let on_loopback = records.filter(|record| record.host_ip.is_ipv4() && record.host_ip.is_loopback());
+    on_loopback.map(rule).collect()
 }
 
 /// The endpoint's alias address on `docker_gwbridge`, or its own address if it has no alias.
