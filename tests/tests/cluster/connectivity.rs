@@ -100,7 +100,9 @@ fn host_behind_closed_port_is_reported_and_gets_no_tasks(cluster: &Cluster) -> R
         // A manager takes the status from its own state, which may be behind that of the first node.
         until("the fault in the status", DEFAULT_TIMEOUT, || {
             let status = node.skep(&["status", "--all"])?;
-            let reported = |text: &str| status.matches(text).count() == 1;
+            // The tables after the first paragraph repeat the findings.
+            let summary = status.split("\n\n").next().unwrap_or_default();
+            let reported = |text: &str| summary.matches(text).count() == 1;
             ensure!(
                 reported("receive UDP 4789") && reported("receive UDP 7946"),
                 "{status}"
