@@ -214,16 +214,14 @@ impl SessionClient {
         let mut redirects = 0;
         // The reason why each manager failed. The map is sorted by address, so that the same reasons always
         // produce the same message.
-        let mut reasons = BTreeMap::new();
+        let mut reasons = BTreeMap::<String, String>::new();
         let mut is_removed = false;
         // For each leader, the manager that has redirected this node to it.
-        let mut named_by = BTreeMap::new();
+        let mut named_by = BTreeMap::<String, String>::new();
         while let Some(address) = candidates.pop_front() {
             let opened = match named_by.remove(&address) {
-                Some(relay) => {
-                    self.open_leader(&address, relay, reasons.contains_key(&address))
-                        .await
-                }
+                Some(relay) => self.open_leader(&address, &relay, reasons.get(&address)).await,
+                None if reasons.contains_key(&address) => continue,
                 None => self.open(&address, None).await,
             };
             match opened {
@@ -294,28 +292,31 @@ impl SessionClient {
     }
 
     /// Opens a session with the leader that the manager at `relay` has named. If the leader is unreachable,
-    /// connects through that manager. `has_failed` says that the leader was already tried in this round.
+    /// connects through that manager. `failure` is the result of an earlier attempt in this round. That
+    /// attempt is not repeated, because each timeout uses a fifth of the node's grace period.
     async fn open_leader(
         &mut self,
         leader: &str,
-        relay: String,
-        has_failed: bool,
+        relay: &str,
+        failure: Option<&String>,
     ) -> Result<OpenOutcome, Status> {
-        if has_failed && let Some(session) = self.open_relayed(leader, &relay).await {
-            return Ok(session);
+        if let Some(failure) = failure.filter(|_| self.may_relay()) {
+            let session = self.open_relayed(leader, relay).await;
+            return session.ok_or_else(|| Status::unavailable(failure));
         }
         match self.open(leader, None).await {
-            Err(status) if !has_failed && status.code() == Code::Unavailable => {
-                self.open_relayed(leader, &relay).await.ok_or(status)
+            Err(status) if status.code() == Code::Unavailable && self.may_relay() => {
+                self.open_relayed(leader, relay).await.ok_or(status)
             }
             opened => opened,
         }
     }
 
+    fn may_relay(&self) -> bool {
+        self.disconnected_at.elapsed() >= RELAY_DELAY
+    }
+
     async fn open_relayed(&mut self, leader: &str, relay: &str) -> Option<OpenOutcome> {
-        if self.disconnected_at.elapsed() < RELAY_DELAY {
-            return None;
-        }
         let opened = self.open(leader, Some(relay)).await;
         match &opened {
             Ok(_) => tracing::warn!(
