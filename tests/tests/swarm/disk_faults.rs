@@ -229,12 +229,8 @@ fn a_manager_with_damaged_caches_loses_nothing(fixture: &Fixture) -> Result<()> 
         node.engine(&local_network)?.ok()? == known,
         "the network was made anew"
     );
-    let remove_other = || sh(node, "rm /var/lib/skep/network/*.damaged").map(drop);
-    check_fault(
-        node,
-        &format!("{ASSIGNMENT_CACHE}.damaged"),
-        Repair::AdviceThen(&remove_other),
-    )?;
+    sh(node, "rm /var/lib/skep/network/*.damaged")?;
+    check_fault(node, &format!("{ASSIGNMENT_CACHE}.damaged"), Repair::LastResort)?;
     fixture.remove(&["before"])?;
     fixture.docker(&["network", "rm", "disks"])?;
     Ok(())
@@ -254,7 +250,7 @@ fn reaches_itself(node: &Node, container: &str) -> Result<()> {
 }
 
 fn check_retained(node: &Node, file: &str) -> Result<()> {
-    let status = node.skep(&["status"])?;
+    let status = node.skep(&["status", "--all"])?;
     ensure!(status.contains(&format!("{file}.damaged")), "{status}");
     Ok(())
 }
