@@ -52,7 +52,7 @@ const NODE_SETUP: &str = "ip address add 192.168.50.101/24 dev eth0
     ip route add throw 192.168.50.0/24 table 52
     ip -6 route add default via 2001:db8:64::250 table 52";
 
-/// What a host keeps when Docker changes to its nftables backend. The rows' rules in `DOCKER-USER` need it.
+/// Creates `DOCKER-USER`, which the rows need. A host keeps that chain when Docker changes to nftables.
 const LEFT_BY_IPTABLES: &str = "iptables -N DOCKER-USER; iptables -I FORWARD -j DOCKER-USER";
 
 /// Prints what Skep may add for a row, and must remove afterwards.

@@ -37,7 +37,7 @@ struct Side {
     is_skep: bool,
     /// The tasks of `web` before the fault.
     first_tasks: BTreeSet<String>,
-    /// One line for each check.
+    /// The result of each check, as one line of text.
     outcomes: Mutex<Vec<String>>,
 }
 

@@ -21,7 +21,8 @@ pub struct Process {
     started_at: u64,
 }
 
-/// What a later agent needs to watch and stop a task's process without the Engine.
+/// The stored record of a task's process. A restarted agent uses it to watch and stop the process
+/// without the Engine.
 #[derive(Serialize, Deserialize)]
 struct Record {
     container_id: String,

@@ -9,7 +9,7 @@ pub struct AddSilence {
     pub check: String,
     /// See [`super::finding::Finding::object`]. A node's id is also accepted.
     pub object: String,
-    /// Such as `8h`. `None` for a silence that lasts until it is removed.
+    /// The duration of the silence, such as `8h`. `None` if it lasts until it is removed.
     pub duration: Option<String>,
     /// Whether to add the silence even if the managers have no such finding now.
     pub force: bool,

@@ -39,7 +39,7 @@ pub fn mark_as_own(script: &str) -> String {
     format!("{mark}{script}{mark}")
 }
 
-/// What the transactions of other programs have damaged.
+/// The parts of Skep's firewall that another program's transaction has changed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Loss {
     /// Skep's table is missing or changed.
