@@ -65,6 +65,7 @@ pub struct Network {
 pub(crate) struct NetworkReports {
     pub applied: watch::Receiver<u64>,
     pub port_rules_applied: watch::Receiver<u64>,
+    pub has_started: watch::Receiver<bool>,
     pub problems: watch::Receiver<Vec<Problem>>,
     pub outage: watch::Receiver<String>,
     pub local_floating_ips: watch::Receiver<Arc<LocalFloatingIps>>,
@@ -113,6 +114,12 @@ impl Network {
     /// Like [`Self::applied`], but the bans also guard all ports that are published at this index.
     pub fn port_rules_applied(&self) -> watch::Receiver<u64> {
         self.reports.port_rules_applied.clone()
+    }
+
+    /// Whether the first update of the eBPF maps and the firewall has ended, with or without success. Until
+    /// then, this node may drop the packets of other nodes, so a test of the path to it would blame the network.
+    pub fn has_started(&self) -> watch::Receiver<bool> {
+        self.reports.has_started.clone()
     }
 
     /// The network problems to show in this node's status message.

@@ -377,6 +377,7 @@ impl Startup {
             tester::run(tester::Setup {
                 self_index: this.config.self_index,
                 is_new: this.config.is_new,
+                has_started: this.reports.has_started.subscribe(),
                 address: this.config.data_path_address,
                 data_path_port: this.config.data_path_port,
                 desired: this.desired.clone(),
@@ -402,6 +403,7 @@ impl Startup {
         NetworkReports {
             applied: self.reports.applied.subscribe(),
             port_rules_applied: self.reports.port_rules_applied.subscribe(),
+            has_started: self.reports.has_started.subscribe(),
             problems: self.reports.problems.subscribe(),
             outage: self.reports.outage.subscribe(),
             local_floating_ips: self.sinks.local_floating_ips.subscribe(),

@@ -56,7 +56,10 @@ pub async fn run(
                 .unreachable_nodes
                 .clone_from(&connectivity.unreachable);
             self_report.dsr = (dsr.dsr, dsr.text);
-            self_report.mtu = changes.read(network.mtu());
+            // Other nodes begin to test the path to this node when it has an MTU.
+            if changes.read(network.has_started()) {
+                self_report.mtu = changes.read(network.mtu());
+            }
             if let Some(addresses) = changes.read(network.other_addresses()) {
                 self_report.other_addresses = addresses;
             }

@@ -63,6 +63,8 @@ pub struct Setup {
     pub self_index: u32,
     /// Whether this node has just joined.
     pub is_new: bool,
+    /// See [`crate::Network::has_started`]. The tests wait for it.
+    pub has_started: watch::Receiver<bool>,
     pub address: IpAddr,
     pub data_path_port: u16,
     pub desired: watch::Receiver<DesiredNetworkState>,
@@ -85,6 +87,15 @@ struct Tester<'a> {
 
 /// Runs the connectivity tests until this future is dropped.
 pub async fn run(mut setup: Setup) {
+    if setup
+        .has_started
+        .wait_for(|has_started| *has_started)
+        .await
+        .is_err()
+    {
+        // The network has stopped.
+        return;
+    }
     loop {
         if let Err(error) = run_tests(&mut setup).await {
             tracing::warn!(error = %chain(&error), "the network to other nodes is not tested");

@@ -49,6 +49,8 @@ pub struct Reports {
     /// See [`crate::Network::port_rules_applied`].
     pub port_rules_applied: watch::Sender<u64>,
     pub problems: watch::Sender<Vec<Problem>>,
+    /// See [`crate::Network::has_started`].
+    pub has_started: watch::Sender<bool>,
     /// See [`crate::Network::outage`].
     pub outage: watch::Sender<String>,
 }
@@ -148,9 +150,10 @@ impl Runner {
     fn report(&mut self, steps: &impl Steps, index: u64) -> Result<(), String> {
         let ready = self.schedule.check(CONTAINER_START);
         self.has_been_ready |= ready.is_ok();
+        let is_waiting = self.schedule.is_waiting(CONTAINER_START);
         // A failed step is an outage only if the network has never worked. Otherwise its old state still
         // works.
-        let is_outage = !self.has_been_ready && !self.schedule.is_waiting(CONTAINER_START);
+        let is_outage = !self.has_been_ready && !is_waiting;
         let startup_failure = ready.clone().err().filter(|_| is_outage);
         publish(
             &self.reports.outage,
@@ -159,6 +162,9 @@ impl Runner {
         let mut problems = steps.background_problems();
         problems.extend(self.schedule.problems());
         publish(&self.reports.problems, problems.sorted());
+        if !is_waiting {
+            publish(&self.reports.has_started, true);
+        }
         // Publish the applied Raft index only after the problems, so that a task that waits for the index
         // also sees the problems of this pass.
         if ready.is_ok() {

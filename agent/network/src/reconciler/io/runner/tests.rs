@@ -77,6 +77,14 @@ struct Harness {
 impl Harness {
     /// Starts the loop with index 1, and waits for its first pass.
     async fn start(failing: &[Step]) -> Self {
+        let harness = Self::spawn();
+        harness.fail(failing);
+        settle().await;
+        harness
+    }
+
+    /// Spawns the loop with index 1. Its first pass runs at the caller's next `await`.
+    fn spawn() -> Self {
         let script = Arc::<Mutex<Script>>::default();
         let index = watch::Sender::new(1);
         let link_changes = watch::Sender::new(0);
@@ -88,17 +96,14 @@ impl Harness {
             index: index.subscribe(),
         };
         let task = tokio::spawn(async move { runner.run(&mut steps).await });
-        let harness = Self {
+        Self {
             script,
             index,
             link_changes,
             requests,
             reports,
             _task: AbortOnDropHandle::new(task),
-        };
-        harness.fail(failing);
-        settle().await;
-        harness
+        }
     }
 
     fn fail(&self, steps: &[Step]) {
@@ -373,4 +378,23 @@ async fn one_container_without_its_program_does_not_hold_back_the_leases() {
     node.fail(&[]);
     sleep(Duration::from_secs(1)).await;
     assert!(node.is_applied());
+}
+
+#[tokio::test(start_paused = true)]
+async fn network_has_started_when_its_first_update_has_ended() {
+    for failing in [&[][..], &[Step::Firewall]] {
+        let harness = Harness::spawn();
+        let has_started = || *harness.reports.has_started.borrow();
+        let slow_firewall = || harness.script.lock().errors = vec![(Step::Firewall, StepError::Waiting)];
+        slow_firewall();
+        sleep(RESYNC_INTERVAL * 10).await;
+        assert!(!has_started());
+        harness.fail(failing);
+        harness.change(&[Input::NftEvent]).await;
+        assert!(has_started());
+        // Other nodes keep testing this node during later updates.
+        slow_firewall();
+        harness.change(&[Input::Assignments]).await;
+        assert!(has_started());
+    }
 }
