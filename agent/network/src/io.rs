@@ -9,5 +9,7 @@ pub(crate) mod nft_table;
 pub(crate) mod port_owner;
 pub mod sysctl;
 pub mod tcp_diag;
+#[cfg(test)]
+pub(crate) mod test_namespace;
 pub mod tool_error;
 pub(crate) mod tool_timeout;

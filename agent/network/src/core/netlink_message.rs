@@ -1,77 +1,91 @@
-//! Encodes and decodes the headers and attributes of netlink(7) messages, for the protocols that rtnetlink
-//! does not cover: sock_diag, conntrack and xfrm.
+//! Builds netlink(7) requests, and splits the responses into messages, for the protocols that rtnetlink does
+//! not cover: sock_diag, netfilter and xfrm.
 
 use std::io;
 
-/// The size of `nlmsghdr`.
-pub const HEADER_SIZE: usize = 16;
-/// The size of `nlattr`.
-pub const ATTRIBUTE_HEADER_SIZE: usize = 4;
+use netlink_packet_core::{
+    DecodeError, Emitable, NLM_F_REQUEST, NLMSG_ALIGNTO, NetlinkBuffer, NetlinkDeserializable, NetlinkHeader,
+    NetlinkMessage, NetlinkPayload, NetlinkSerializable, Parseable,
+};
 
 /// Builds a request. `flags` are added to `NLM_F_REQUEST`.
-pub fn request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
-    let size = HEADER_SIZE + body.len();
-    let mut bytes = Vec::with_capacity(size);
-    bytes.extend((size as u32).to_ne_bytes());
-    bytes.extend(kind.to_ne_bytes());
-    bytes.extend(((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
-    bytes.resize(HEADER_SIZE, 0);
-    bytes.extend(body);
+pub fn request(body: impl NetlinkSerializable, flags: u16) -> Vec<u8> {
+    let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(body));
+    message.header.flags = NLM_F_REQUEST | flags;
+    message.finalize();
+    encode(&message)
+}
+
+/// Returns the bytes of a message or an attribute.
+pub fn encode(value: &impl Emitable) -> Vec<u8> {
+    let mut bytes = vec![0; value.buffer_len()];
+    value.emit(&mut bytes);
     bytes
 }
 
-/// Calls `visit` with the body of each message of this kind in one datagram of a response. Returns whether
-/// it was the last datagram.
+/// Splits a datagram into its messages. An empty datagram is an error, and nothing follows an error.
+pub fn split(datagram: &[u8]) -> impl Iterator<Item = Result<NetlinkBuffer<&[u8]>, DecodeError>> {
+    std::iter::successors(Some(NetlinkBuffer::new_checked(datagram)), |previous| {
+        let previous = previous.as_ref().ok()?;
+        let size = (previous.length() as usize).next_multiple_of(NLMSG_ALIGNTO.into());
+        // The last message may lack its padding.
+        let rest = previous.buffer.get(size..).filter(|rest| !rest.is_empty())?;
+        Some(NetlinkBuffer::new_checked(rest))
+    })
+}
+
+/// Calls `visit` with each message in one datagram of a response. Returns whether it was the last datagram.
 ///
 /// # Errors
-/// The kernel has refused the request, the datagram is malformed, or `visit` returns `None`.
-pub fn read_response(
-    mut datagram: &[u8],
-    kind: u16,
-    mut visit: impl FnMut(&[u8]) -> Option<()>,
+/// The kernel has refused the request, a message cannot be decoded, or `visit` returns `None`.
+pub fn read_response<M: NetlinkDeserializable>(
+    datagram: &[u8],
+    mut visit: impl FnMut(M) -> Option<()>,
 ) -> io::Result<bool> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed netlink message");
-    loop {
-        let size = u32::from_ne_bytes(bytes_at(datagram, 0).ok_or_else(malformed)?) as usize;
-        let body = datagram.get(HEADER_SIZE..size).ok_or_else(malformed)?;
-        if bytes_at(datagram, 4).map(u16::from_ne_bytes) != Some(kind) {
-            // Both `NLMSG_DONE` and `NLMSG_ERROR` begin with 0 or a negative errno.
-            return match i32::from_ne_bytes(bytes_at(body, 0).ok_or_else(malformed)?) {
-                0 => Ok(true),
-                code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
-            };
-        }
-        visit(body).ok_or_else(malformed)?;
-        // The last message may lack its padding.
-        datagram = datagram.get(size.next_multiple_of(4)..).unwrap_or_default();
-        if datagram.is_empty() {
-            return Ok(false);
-        }
+    let malformed = |error: DecodeError| io::Error::new(io::ErrorKind::InvalidData, error);
+    let unexpected = || malformed("unexpected netlink message".into());
+    for message in split(datagram) {
+        let message = message.and_then(|message| NetlinkMessage::parse(&NetlinkBuffer::new(&message.buffer)));
+        let code = match message.map_err(malformed)?.payload {
+            NetlinkPayload::InnerMessage(body) => {
+                visit(body).ok_or_else(unexpected)?;
+                continue;
+            }
+            // A dump that fails midway reports its error here.
+            NetlinkPayload::Done(done) => done.code,
+            NetlinkPayload::Error(error) => error.raw_code(),
+            _ => return Err(unexpected()),
+        };
+        return match code {
+            0 => Ok(true),
+            _ => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+        };
     }
+    Ok(false)
 }
 
-/// Builds an attribute, with its padding.
-pub fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let size = ATTRIBUTE_HEADER_SIZE + value.len();
-    let mut bytes = [&(size as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
-    bytes.resize(size.next_multiple_of(4), 0);
-    bytes
-}
+#[cfg(test)]
+mod tests {
+    use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR, NLMSG_OVERRUN};
+    use netlink_packet_sock_diag::SockDiagMessage;
 
-/// Returns the value of the first attribute of this kind. Flags such as `NLA_F_NESTED` are ignored.
-pub fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
-        let &[s0, s1, k0, k1] = attributes.first_chunk::<ATTRIBUTE_HEADER_SIZE>()?;
-        let size = usize::from(u16::from_ne_bytes([s0, s1]));
-        let value = attributes.get(ATTRIBUTE_HEADER_SIZE..size)?;
-        if (u16::from_ne_bytes([k0, k1]) ^ kind) & libc::NLA_TYPE_MASK as u16 == 0 {
-            return Some(value);
-        }
-        attributes = attributes.get(size.next_multiple_of(4)..)?;
+    use super::*;
+
+    fn read_end(kind: u16, code: i32) -> io::Result<bool> {
+        let mut header = NetlinkHeader::default();
+        header.message_type = kind;
+        header.length = (header.buffer_len() + size_of_val(&code)) as u32;
+        let datagram = [&encode(&header)[..], &code.to_ne_bytes()].concat();
+        read_response(&datagram, |_: SockDiagMessage| None)
     }
-}
 
-/// Returns the field at this offset, or `None` if `bytes` is too short.
-pub fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
-    bytes.get(offset..)?.first_chunk().copied()
+    #[test]
+    fn response_ends_with_success_or_an_errno() {
+        for kind in [NLMSG_DONE, NLMSG_ERROR] {
+            assert!(read_end(kind, 0).unwrap());
+            let error = read_end(kind, -libc::ENOENT).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::NotFound);
+        }
+        assert!(read_end(NLMSG_OVERRUN, 0).is_err());
+    }
 }

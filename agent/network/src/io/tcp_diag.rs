@@ -42,25 +42,43 @@ pub fn server_ports(family: i32) -> io::Result<BTreeSet<u16>> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
-    use nix::sched::{CloneFlags, unshare};
+    use std::io::{Read, Write};
+    use std::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::io::test_namespace;
 
     #[test]
     #[ignore = "needs root"]
     fn server_ports_are_listed_by_family_without_loopback() {
-        let test = std::thread::spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            let ip = std::process::Command::new("ip")
-                .args(["link", "set", "lo", "up"])
-                .status();
-            assert!(ip.unwrap().success());
+        let ports = test_namespace::run("", || {
             let addresses = ["0.0.0.0:80", "127.0.0.1:81", "[::]:82", "[::1]:83"];
             let _listeners = addresses.map(|address| TcpListener::bind(address).unwrap());
             [libc::AF_INET, libc::AF_INET6].map(|family| server_ports(family).unwrap())
         });
-        assert_eq!(test.join().unwrap(), [BTreeSet::from([80]), BTreeSet::from([82])]);
+        assert_eq!(ports, [BTreeSet::from([80]), BTreeSet::from([82])]);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn connections_of_both_families_have_their_byte_counts() {
+        let script = "ip address add 192.0.2.1 dev lo; ip address add 2001:db8::1 dev lo nodad";
+        let connections = test_namespace::run(script, || {
+            let _sockets = ["192.0.2.1:80", "[2001:db8::1]:80"].map(|address| {
+                let listener = TcpListener::bind(address).unwrap();
+                let mut client = TcpStream::connect(address).unwrap();
+                let (mut server, _) = listener.accept().unwrap();
+                server.write_all(b"hello").unwrap();
+                client.read_exact(&mut [0; 5]).unwrap();
+                // This segment acknowledges the server's bytes.
+                client.write_all(b"bye").unwrap();
+                server.read_exact(&mut [0; 3]).unwrap();
+                (listener, client, server)
+            });
+            dump().unwrap()
+        });
+        let counts = Vec::from_iter(connections.iter().map(|c| (c.sent_bytes, c.received_bytes)));
+        assert_eq!(counts, [(5, 3); 2]);
+        assert_ne!(connections[0].id, connections[1].id);
     }
 }

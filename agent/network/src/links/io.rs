@@ -1,6 +1,7 @@
-//! Reads, creates and repairs interfaces, addresses and routes through rtnetlink.
+//! Reads, creates and repairs interfaces, addresses, routes and neighbours through rtnetlink.
 
 pub(crate) mod endpoints;
+mod neighbours;
 pub mod netlink;
 pub(crate) mod node_interfaces;
 pub(crate) mod node_links;

@@ -7,8 +7,7 @@ use ipnet::IpNet;
 use skep_ebpf_loader::DirectLink;
 use skep_model::{Assignments, NetworkAssignment, PeerAssignment};
 
-use crate::direct_paths::core::neighbours::Neighbours;
-use crate::links::core::interfaces::{LinkLayer, NAME_PREFIX, Snapshot};
+use crate::links::core::interfaces::{LinkLayer, NAME_PREFIX, Neighbours, Snapshot};
 use crate::overlay::core::entries::networks;
 use crate::peers::core::peer_addresses::peer_address;
 

@@ -13,7 +13,6 @@ use ipnet::IpNet;
 use ring::hmac;
 use skep_ebpf_loader::{DIRECT_TEST_MAGIC, DIRECT_TEST_OFFSET, DIRECT_TEST_TTL, DirectTraffic};
 
-use crate::core::netlink_message::bytes_at;
 use crate::direct_paths::core::segment::Peer;
 
 const ETHERNET_LEN: usize = 14;
@@ -264,6 +263,11 @@ fn checksum(bytes: &[u8]) -> u16 {
         sum = (sum & 0xffff) + (sum >> 16);
     }
     !(sum as u16)
+}
+
+/// Returns the field at this offset, or `None` if `bytes` is too short.
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
 }
 
 #[cfg(test)]

@@ -19,13 +19,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::DesiredNetworkState;
-use crate::direct_paths::core::neighbours::{self, Neighbours};
 use crate::direct_paths::core::paths::{Paths, ROUND_INTERVAL};
 use crate::direct_paths::core::segment::{Inputs, Segment};
 use crate::direct_paths::core::test_packet::TestPacket;
 use crate::floating_ip::io::raw_socket::{self, RawSocket, RawSocketError};
 use crate::io::async_fd::register_readable;
-use crate::io::netlink_socket;
 use crate::links::io::netlink::{LinkError, Links};
 use crate::peers::core::probes::probe_keys;
 
@@ -44,8 +42,6 @@ const MAX_FRAME_SIZE: usize = 14 + u16::MAX as usize;
 enum TesterError {
     #[error("receive test packets: {0}")]
     Receive(#[source] io::Error),
-    #[error("list the neighbours: {0}")]
-    Neighbours(#[source] io::Error),
     #[error(transparent)]
     Socket(#[from] RawSocketError),
     #[error(transparent)]
@@ -139,15 +135,6 @@ async fn receive(receiver: &AsyncFd<Socket>, buffer: &mut [u8]) -> Result<usize,
     received.await.map_err(TesterError::Receive)
 }
 
-fn list_neighbours() -> io::Result<Neighbours> {
-    let mut found = Neighbours::new();
-    let socket = netlink_socket::open(libc::NETLINK_ROUTE)?;
-    netlink_socket::exchange(&socket, &neighbours::request(), |datagram| {
-        neighbours::read(datagram, &mut found)
-    })?;
-    Ok(found)
-}
-
 impl Tester<'_> {
     fn assignments(&self) -> Arc<Assignments> {
         self.setup.desired.borrow().assignments.clone()
@@ -160,11 +147,12 @@ impl Tester<'_> {
             return Ok(now);
         }
         let snapshot = self.setup.links.snapshot().await?;
+        let neighbours = self.setup.links.neighbours().await?;
         let mtu = *self.setup.mtu.borrow();
         self.segment = Segment::new(&Inputs {
             assignments: &self.assignments(),
             snapshot: &snapshot,
-            neighbours: &list_neighbours().map_err(TesterError::Neighbours)?,
+            neighbours: &neighbours,
             self_index: self.setup.self_index,
             address: self.setup.address,
             mtu,

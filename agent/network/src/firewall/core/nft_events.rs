@@ -6,6 +6,9 @@
 //! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a
 //! four-byte `nfgenmsg`.
 
+use netlink_packet_core::NLA_HEADER_SIZE;
+
+use crate::core::netlink_message::split;
 use crate::core::nft_syntax::delete_table;
 use crate::firewall::core::iptables_rules::Chain;
 use crate::firewall::core::ruleset::TABLE;
@@ -21,10 +24,9 @@ const NEW_RULE: u16 = NFTABLES | 6;
 const DELETED_RULE: u16 = NFTABLES | 8;
 /// The message type that ends a transaction.
 const NEW_GENERATION: u16 = NFTABLES | 15;
-const HEADER_LEN: usize = 16;
-/// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first
-/// attribute's header.
-const NAME_OFFSET: usize = HEADER_LEN + 4 + 4;
+/// The offset of the table's name in a message's payload. The name follows `nfgenmsg` and the first attribute's
+/// header.
+const NAME_OFFSET: usize = 4 + NLA_HEADER_SIZE;
 /// The name of firewalld's table. When this table is created, firewalld has just started and does not know
 /// Skep's interfaces yet.
 const FIREWALLD_TABLE: &str = "firewalld";
@@ -57,11 +59,10 @@ pub struct RuleLossDetector {
 
 impl RuleLossDetector {
     /// Reads a datagram, and returns the loss of the transactions that it ends.
-    pub fn read(&mut self, mut datagram: &[u8]) -> Loss {
+    pub fn read(&mut self, datagram: &[u8]) -> Loss {
         let mut ended = Loss::default();
-        while let Some((message, rest)) = split(datagram) {
-            datagram = rest;
-            match u16::from_ne_bytes([message[4], message[5]]) {
+        for (kind, message) in messages(datagram) {
+            match kind {
                 NEW_TABLE if is_for_table(message, OWN_TRANSACTION_TABLE) => self.is_own = true,
                 NEW_TABLE | DELETED_TABLE | DELETED_CHAIN | NEW_RULE | DELETED_RULE
                     if is_for_table(message, TABLE) =>
@@ -85,19 +86,16 @@ impl RuleLossDetector {
 
 /// Whether the datagram reports a new rule, chain or policy in another program's table.
 pub fn adds_foreign_rule(datagram: &[u8]) -> bool {
-    let mut messages = std::iter::successors(split(datagram), |(_, rest)| split(rest));
-    messages.any(|(message, _)| {
+    messages(datagram).any(|(kind, message)| {
         let is_own = is_for_table(message, TABLE) || table_name(message).starts_with(b"skep_");
-        matches!(u16::from_ne_bytes([message[4], message[5]]), NEW_CHAIN | NEW_RULE) && !is_own
+        matches!(kind, NEW_CHAIN | NEW_RULE) && !is_own
     })
 }
 
-/// Splits a datagram into its first message and the rest.
-fn split(datagram: &[u8]) -> Option<(&[u8], &[u8])> {
-    let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
-    let message = datagram.get(..length).filter(|_| length >= HEADER_LEN)?;
-    let next = length.next_multiple_of(4).min(datagram.len());
-    Some((message, &datagram[next..]))
+/// Returns the type and the payload of each complete message.
+fn messages(datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    let complete = split(datagram).map_while(Result::ok);
+    complete.map(|message| (message.message_type(), message.payload()))
 }
 
 fn table_name(message: &[u8]) -> &[u8] {
@@ -127,6 +125,8 @@ fn mentions_docker_user(message: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const HEADER_LEN: usize = 16;
 
     fn message(kind: u16, table: &str) -> Vec<u8> {
         let mut body = vec![1, 0, 0, 0];

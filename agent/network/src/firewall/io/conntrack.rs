@@ -71,7 +71,7 @@ impl Conntrack {
     }
 }
 
-fn delete_stale(is_stale: impl Fn(&Entry<'_>) -> bool) -> io::Result<()> {
+fn delete_stale(is_stale: impl Fn(&Entry) -> bool) -> io::Result<()> {
     let socket = netlink_socket::open(libc::NETLINK_NETFILTER)?;
     let mut deletions = Vec::new();
     for request in list_requests() {
@@ -91,4 +91,52 @@ fn delete_stale(is_stale: impl Fn(&Entry<'_>) -> bool) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::net::{TcpListener, TcpStream, UdpSocket};
+
+    use super::*;
+    use crate::io::test_namespace;
+
+    /// Flows to port 2 have a zone, and flows to port 3 have one in their original direction only.
+    const RULES: &str = "nft 'table inet test {
+        chain raw { type filter hook output priority raw;
+            udp dport 2 ct zone set 7; udp dport 3 ct original zone set 8; }
+        chain filter { type filter hook output priority filter; ct state new ct mark set 9; }
+    }'";
+
+    /// Deletes the flows to these ports. Returns the destination ports of all flows that were listed.
+    fn delete(ports: &[u16]) -> Vec<u16> {
+        let listed = RefCell::new(Vec::new());
+        let deleted = delete_stale(|entry| {
+            assert_eq!(entry.original.destination, entry.reply.source);
+            let port = entry.original.destination.port();
+            listed.borrow_mut().push(port);
+            ports.contains(&port)
+        });
+        deleted.unwrap();
+        let mut listed = listed.into_inner();
+        listed.sort_unstable();
+        listed
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn only_stale_udp_flows_are_deleted_in_any_zone() {
+        test_namespace::run(RULES, || {
+            for host in ["127.0.0.1", "::1"] {
+                let sender = UdpSocket::bind((host, 0)).unwrap();
+                for port in 1..=4 {
+                    sender.send_to(b"", (host, port)).unwrap();
+                }
+                let _listener = TcpListener::bind((host, 5)).unwrap();
+                TcpStream::connect((host, 5)).unwrap();
+            }
+            assert_eq!(delete(&[1, 2, 3]), [1, 1, 2, 2, 3, 3, 4, 4]);
+            assert_eq!(delete(&[]), [4, 4]);
+        });
+    }
 }

@@ -1,5 +1,4 @@
-//! Encodes and decodes the netlink messages that list IPsec policies (`ip xfrm policy`). The layouts are
-//! those of `include/uapi/linux/xfrm.h`.
+//! Builds and reads the netlink messages that list IPsec policies (`ip xfrm policy`).
 //!
 //! Only a policy's addresses count. Its ports, marks and action are ignored: a needless detour through the
 //! kernel costs little, and a missed policy lets packets leave in clear text.
@@ -8,21 +7,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
+use netlink_packet_core::{DecodeError, NLM_F_DUMP, NetlinkDeserializable, NetlinkHeader};
+use netlink_packet_xfrm::policy::DelGetMessage;
+use netlink_packet_xfrm::{UserPolicyInfo, XFRM_POLICY_MAX, XfrmMessage};
 use skep_ebpf_loader::Tables;
 
-use crate::core::netlink_message::{self, bytes_at};
-
-const XFRM_MSG_NEWPOLICY: u16 = 0x13;
-const XFRM_MSG_GETPOLICY: u16 = 0x15;
-/// The offsets of fields in `xfrm_userpolicy_info`.
-const DESTINATION: usize = 0;
-const SOURCE: usize = 16;
-const FAMILY: usize = 40;
-const DESTINATION_PREFIX: usize = 42;
-const SOURCE_PREFIX: usize = 43;
-const DIRECTION: usize = 160;
-/// The policies of single sockets have directions from this number on. IKE daemons have such policies.
-const XFRM_POLICY_MAX: u8 = 3;
+use crate::core::netlink_message;
 
 /// The networks between which a policy applies. They are IPv4, because the fast path has no IPv6 underlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +47,7 @@ pub fn cover_a_peer(policies: &[Selector], own: IpAddr, tables: &Tables) -> bool
 
 /// Builds the request for all policies.
 pub fn request() -> Vec<u8> {
-    netlink_message::request(XFRM_MSG_GETPOLICY, libc::NLM_F_DUMP, &[])
+    netlink_message::request(XfrmMessage::GetPolicy(DelGetMessage::default()), NLM_F_DUMP)
 }
 
 /// Adds the policies in one datagram of the response. Returns whether it was the last one.
@@ -65,29 +55,38 @@ pub fn request() -> Vec<u8> {
 /// # Errors
 /// The kernel has refused the request, or the datagram is malformed.
 pub fn read(datagram: &[u8], policies: &mut Vec<Selector>) -> io::Result<bool> {
-    netlink_message::read_response(datagram, XFRM_MSG_NEWPOLICY, |body| {
-        let family = u16::from_ne_bytes(bytes_at(body, FAMILY)?);
-        if *body.get(DIRECTION)? < XFRM_POLICY_MAX && i32::from(family) == libc::AF_INET {
-            policies.push(read_selector(body)?);
+    netlink_message::read_response(datagram, |Policy(policy)| {
+        let selector = policy.selector;
+        // The policies of single sockets have higher directions. IKE daemons have such policies.
+        if policy.direction < XFRM_POLICY_MAX && i32::from(selector.family) == libc::AF_INET {
+            policies.push(Selector {
+                source: Ipv4Net::new(selector.saddr.to_ipv4(), selector.prefixlen_s).ok()?,
+                destination: Ipv4Net::new(selector.daddr.to_ipv4(), selector.prefixlen_d).ok()?,
+            });
         }
         Some(())
     })
 }
 
-fn read_selector(body: &[u8]) -> Option<Selector> {
-    let network = |address: usize, prefix: usize| {
-        Ipv4Net::new(Ipv4Addr::from(bytes_at::<4>(body, address)?), *body.get(prefix)?).ok()
-    };
-    Some(Selector {
-        source: network(SOURCE, SOURCE_PREFIX)?,
-        destination: network(DESTINATION, DESTINATION_PREFIX)?,
-    })
+/// A policy without its attributes. [`XfrmMessage`] would panic on a short policy, and would fail on a malformed
+/// attribute that Skep does not need.
+struct Policy(UserPolicyInfo);
+
+impl NetlinkDeserializable for Policy {
+    type Error = DecodeError;
+
+    fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
+        UserPolicyInfo::parse(payload).map(Self)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use netlink_packet_core::NetlinkBuffer;
+    use netlink_packet_xfrm::XFRM_USER_POLICY_INFO_LEN;
+    use netlink_packet_xfrm::policy::ModifyMessage;
+
     use super::*;
-    use crate::core::netlink_message::HEADER_SIZE;
 
     /// Linux's message for the policy
     /// `src 192.168.50.0/24 dst 192.168.51.2/32 proto udp dport 4789 dir out action block`.
@@ -100,6 +99,15 @@ mod tests {
     fn recorded() -> Vec<u8> {
         let byte = |at| u8::from_str_radix(&RECORDED[at..at + 2], 16).unwrap();
         (0..RECORDED.len()).step_by(2).map(byte).collect()
+    }
+
+    fn changed(change: impl FnOnce(&mut UserPolicyInfo)) -> Vec<u8> {
+        let mut message = ModifyMessage {
+            user_policy_info: UserPolicyInfo::parse(NetlinkBuffer::new(&recorded()).payload()).unwrap(),
+            nlas: Vec::new(),
+        };
+        change(&mut message.user_policy_info);
+        netlink_message::request(XfrmMessage::AddPolicy(message), 0)
     }
 
     fn covers(message: &[u8], own: &str, peer: &str) -> bool {
@@ -120,9 +128,19 @@ mod tests {
 
     #[test]
     fn policy_of_a_socket_does_not_count() {
-        let mut message = recorded();
-        message[HEADER_SIZE + DIRECTION] = XFRM_POLICY_MAX + 1;
+        let message = changed(|policy| policy.direction = XFRM_POLICY_MAX + 1);
         assert!(!covers(&message, "192.168.50.1", "192.168.51.2"));
+    }
+
+    #[test]
+    fn unreadable_policy_is_an_error() {
+        let bad_prefix = changed(|policy| policy.selector.prefixlen_d = 33);
+        let mut short = recorded();
+        NetlinkBuffer::new(&mut short).set_length(XFRM_USER_POLICY_INFO_LEN as u32);
+        short.truncate(XFRM_USER_POLICY_INFO_LEN);
+        for message in [bad_prefix, short] {
+            assert!(read(&[recorded(), message].concat(), &mut Vec::new()).is_err());
+        }
     }
 
     #[test]

@@ -78,3 +78,28 @@ fn open() -> io::Result<Option<Socket>> {
         opened => opened.map(Some),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use skep_ebpf_loader::Tables;
+
+    use super::*;
+    use crate::io::test_namespace;
+    use crate::ipsec::core::policies::cover_a_peer;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn lists_ipv4_policies_with_any_attributes() {
+        let script = "ip xfrm policy add src 2001:db8::1 dst 2001:db8::2 dir in action block
+            ip xfrm policy add src 192.0.2.1 dst 198.51.100.0/24 proto udp dport 4789 dir out mark 7 \
+                tmpl proto esp mode transport reqid 9";
+        let found = test_namespace::run(script, || policies().unwrap());
+        assert_eq!(found.len(), 1);
+        let covers = |peer: [u8; 4]| {
+            let mut tables = Tables::default();
+            tables.node_aliases.insert(peer.into(), 2);
+            cover_a_peer(&found, [192, 0, 2, 1].into(), &tables)
+        };
+        assert!(covers([198, 51, 100, 9]) && !covers([198, 51, 101, 9]));
+    }
+}

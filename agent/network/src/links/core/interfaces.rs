@@ -34,6 +34,9 @@ pub const NODE_LINKS: [&str; 4] = [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER
 /// replace a random one.
 pub const HOST_MAC: [u8; 6] = [0x02, 0x73, 0x6b, 0x65, 0x70, 0x30];
 
+/// The MAC address of each resolved neighbour, by interface index and IP address.
+pub type Neighbours = BTreeMap<(u32, IpAddr), [u8; 6]>;
+
 /// An interface with its addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Link {

@@ -2,14 +2,9 @@
 //! all routes and neighbours of an interface that goes down. Network managers delete routes that they do not
 //! know.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
-use futures_util::TryStreamExt;
 use netlink_packet_route::link::{InfoData, InfoVeth};
-use netlink_packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
-};
 use netlink_packet_route::route::{RouteProtocol, RouteScope};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use skep_ebpf_loader::GATEWAY_MAC;
@@ -19,7 +14,7 @@ use crate::core::endpoint::{ConnectedEndpoint, mac};
 use crate::io::sysctl;
 use crate::links::core::interfaces::{ENDPOINT_GROUP, Snapshot};
 use crate::links::core::policy_routing::ENDPOINT_TABLE;
-use crate::links::io::netlink::{LinkError, Links, netlink_error};
+use crate::links::io::netlink::{LinkError, Links};
 use crate::links::io::node_links::set_node_sysctls;
 
 /// The route to a container's address through the host end of its veth, in the main table.
@@ -118,30 +113,5 @@ impl Links {
         let route = endpoint_route(address, index).table_id(ENDPOINT_TABLE);
         self.replace_route(route.build(), address).await?;
         self.add_neighbour(address.into(), index, &mac(address)).await
-    }
-
-    /// Returns the permanent neighbour entries, as pairs of interface index and address.
-    ///
-    /// # Errors
-    /// When the kernel does not list the neighbours.
-    pub async fn permanent_neighbours(&self) -> Result<BTreeSet<(u32, IpAddr)>, LinkError> {
-        let _guard = self.dump_lock.lock().await;
-        let messages = self.handle.neighbours().get().execute().try_collect().await;
-        let messages: Vec<NeighbourMessage> = messages.map_err(netlink_error("list", "neighbours"))?;
-        let permanent = messages
-            .iter()
-            .filter(|message| message.header.state == NeighbourState::Permanent);
-        let pairs = permanent.filter_map(|message| {
-            message.attributes.iter().find_map(|attribute| match attribute {
-                NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => {
-                    Some((message.header.ifindex, IpAddr::V4(*address)))
-                }
-                NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => {
-                    Some((message.header.ifindex, IpAddr::V6(*address)))
-                }
-                _ => None,
-            })
-        });
-        Ok(pairs.collect())
     }
 }
