@@ -1,4 +1,5 @@
-# Tests a tag that `cargo xtask release` has set, makes its files again, and attaches them to a draft release. See docs/contributing/release.md.
+# Tests a tag that `cargo xtask release` has set, makes its files again, tests their programs, and attaches the files to a draft release.
+# See docs/contributing/release.md.
 name: Release
 
 on:
@@ -14,13 +15,11 @@ jobs:
     with:
       all: true
 
-  release:
+  files:
     needs: test
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     environment: release
-    permissions:
-      contents: write
     steps:
       - uses: actions/checkout@v5
         with:
@@ -33,7 +32,55 @@ jobs:
           SKEP_RELEASE_KEY: ${{ vars.SKEP_RELEASE_KEY }}
         run: |
           printenv SECRET_KEY | docker run --rm --init --interactive --env SKEP_RELEASE_KEY --volume "$PWD:/skep" skep-build \
-            sh -ec "gpg --batch --import; cargo xtask release ${GITHUB_REF_NAME#v}"
+            sh -ec "gpg --batch --import; cargo xtask release ${GITHUB_REF_NAME#v} --no-test"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+          if-no-files-found: error
+
+  # The tests of xtask/src/release/verify.rs. They install and run third-party programs, so they do not get the signing key.
+  programs:
+    name: programs for ${{ matrix.arch }}
+    needs: files
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      matrix:
+        include:
+          - arch: amd64
+            arguments: test --gate
+          - arch: arm64
+            arguments: vm --arch arm64 --target swarm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: target/dist
+      - name: Make the Debian image
+        run: docker build --tag skep-build .github
+      - name: Write core dumps to files, as a test expects
+        run: sudo sysctl kernel.core_pattern=core
+      - name: Test
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker run --rm --init --privileged --cgroupns=host --volume /var/lib --volume "$PWD:/skep" --env CARGO_INCREMENTAL=0 skep-build \
+            cargo xtask ${{ matrix.arguments }} --deb "target/dist/$version/downloads/skep_${version}_${{ matrix.arch }}.deb"
+
+  draft:
+    needs: programs
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: target/dist
       - name: Make a draft release
         env:
           GH_TOKEN: ${{ github.token }}

@@ -19,12 +19,6 @@ pub fn cargo_build() -> Command {
     cargo
 }
 
-/// Makes `cargo` build the programs for a package: the release profile, with link-time optimization. That makes
-/// `skep` a tenth smaller, but adds minutes to every build, so tests, demos and benchmarks do without it.
-pub fn optimize_for_package(cargo: &mut Command) {
-    cargo.arg("--release").env("CARGO_PROFILE_RELEASE_LTO", "fat");
-}
-
 /// A cargo command that builds one program. It selects the whole workspace, because another set of packages
 /// has other features, and would compile the dependencies again.
 fn cargo_build_one(name: &str) -> Command {
@@ -62,17 +56,6 @@ pub fn for_architecture(architecture: Architecture, release: bool) -> Result<Pat
     if release {
         cargo.arg("--release");
     }
-    build(cargo, architecture, release)
-}
-
-/// Builds all programs as users get them, and returns the path of the agent.
-pub fn for_package(architecture: Architecture) -> Result<PathBuf> {
-    let mut cargo = cargo_build();
-    optimize_for_package(&mut cargo);
-    build(cargo, architecture, true)
-}
-
-fn build(mut cargo: Command, architecture: Architecture, release: bool) -> Result<PathBuf> {
     prebuild::stop()?;
     architecture.configure_cargo(&mut cargo);
     step::timed("build the agent", || step::compile("build the agent", &mut cargo))?;

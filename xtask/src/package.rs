@@ -3,6 +3,7 @@
 //! texts (`package/licences.rs`). `agent/Cargo.toml` lists all files and dependencies
 //! (`package.metadata.deb`). `packaging/` has the steps for installation and removal.
 
+pub mod extract;
 mod licences;
 
 use std::fs;
@@ -79,10 +80,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
     setup::install_cross_compiler(options.arch)?;
     build_ebpf::run()?;
-    let program = Program::from_path(&match options.debug {
-        true => build_agent::for_architecture(options.arch, false)?,
-        false => build_agent::for_package(options.arch)?,
-    })?;
+    let program = Program::from_path(&build_agent::for_architecture(options.arch, !options.debug)?)?;
     let source = Source::workspace();
     let package = step::timed("make the Debian package", || {
         build_deb(&source, &program, options.debug)

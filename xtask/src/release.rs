@@ -1,9 +1,9 @@
 //! `cargo xtask release VERSION`: checks that a release may be made, commits the version, makes all files,
-//! and sets the tag. If the tag exists already, the command makes only the files again.
-//! `docs/contributing/release.md` is the manual.
+//! tests the packaged programs, and sets the tag. If the tag exists already, the command only makes and tests
+//! the files again. `docs/contributing/release.md` is the manual.
 //!
 //! All work happens in a temporary checkout (`release/git.rs`). The branch, the tag and `target/dist/VERSION`
-//! change only after the last file is made. A failed run leaves the checkout, so that the next run need not
+//! change only after the tests have passed. A failed run leaves the checkout, so that the next run need not
 //! compile everything again.
 
 mod apt;
@@ -18,6 +18,7 @@ mod rpm;
 mod sbom;
 pub mod test_key;
 mod tool;
+mod verify;
 mod version;
 
 use std::fs::{self, File};
@@ -45,10 +46,13 @@ pub struct Options {
     /// The GnuPG key that signs the release: its fingerprint or its address
     #[arg(long, env = "SKEP_RELEASE_KEY")]
     key: String,
-    /// Packages this program with light compression, and compiles nothing. Meant for a rehearsal in a scratch
-    /// clone. Repeat the option for the other architecture
+    /// Packages this program with light compression, and compiles and tests nothing. Meant for a rehearsal in a
+    /// scratch clone. Repeat the option for the other architecture
     #[arg(long = "program", value_name = "PATH")]
     programs: Vec<PathBuf>,
+    /// Does not test the programs. Only for making the files of an existing tag again
+    #[arg(long)]
+    no_test: bool,
 }
 
 /// Makes the release in `target/dist/VERSION`.
@@ -60,6 +64,16 @@ pub fn run(options: &Options) -> Result<()> {
     let git = Git::new(workspace());
     let state = repo_state(&git, version)?;
     checks::check(version, &state)?;
+    let is_new = state.tagged.is_none();
+    ensure!(
+        !(is_new && options.no_test),
+        "--no-test needs the tag {}: a new release is always tested",
+        version.tag()
+    );
+    let with_tests = !options.no_test && options.programs.is_empty();
+    if with_tests {
+        setup::require_root("the test of a release")?;
+    }
     let dist = std::path::absolute(target_dir().join("dist"))?;
     let dir = dist.join(version.to_string());
     ensure!(
@@ -78,7 +92,6 @@ pub fn run(options: &Options) -> Result<()> {
     umask(Mode::from_bits_truncate(0o022));
 
     let checkout = git.checkout(&dist.join("checkout"), &state.head)?;
-    let is_new = state.tagged.is_none();
     if is_new {
         step::timed("write the version", || write_version(&checkout, version))?;
     }
@@ -93,6 +106,9 @@ pub fn run(options: &Options) -> Result<()> {
         programs: &programs,
     };
     contents.build(&staging)?;
+    if with_tests {
+        verify::run(checkout.root(), &staging.join("downloads"), version)?;
+    }
 
     if is_new {
         git.tag_and_fast_forward(&state.head, &checkout.head()?, version, key.fingerprint())?;

@@ -15,11 +15,12 @@ mod summary;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use skep_tests::machines::rootfs;
 use skep_tests::suite::Selection;
 use skep_tests::suite::report::{self, Event};
+use skep_tests::testbox;
 
 use self::layer::{Layer, MEASURING, STAGES};
 use self::runner::{Runner, cargo_test};
@@ -51,6 +52,9 @@ pub struct Options {
     /// Tests a release build of the agent.
     #[arg(long)]
     release: bool,
+    /// Tests the programs in this Debian package instead of a new build. Runs only the layers that start them.
+    #[arg(long, value_name = "PACKAGE", conflicts_with = "release")]
+    deb: Option<PathBuf>,
     /// Only builds the tests.
     #[arg(long)]
     no_run: bool,
@@ -79,18 +83,33 @@ impl Options {
         !self.has_tier() && self.layers.is_empty()
     }
 
-    fn layers(&self) -> Vec<Layer> {
-        match self.layers[..] {
+    /// # Errors
+    /// When `--deb` is given with a layer that would not test the package.
+    fn layers(&self) -> Result<Vec<Layer>> {
+        let is_useful = |layer: &Layer| self.deb.is_none() || layer.has_nodes();
+        if let Some(layer) = self.layers.iter().find(|layer| !is_useful(layer)) {
+            bail!("the layer {} does not run the programs of --deb", layer.name());
+        }
+        let layers = match self.layers[..] {
             [] if self.has_tier() => Layer::all(),
             [] => Layer::DEFAULT.into(),
             _ => self.layers.clone(),
+        };
+        Ok(layers.into_iter().filter(is_useful).collect())
+    }
+
+    /// Builds or extracts the programs that nodes run, and returns the path of the agent.
+    fn agent(&self) -> Result<PathBuf> {
+        match &self.deb {
+            Some(deb) => package::extract::programs(deb, &skep_tests::target_dir().join("tested")),
+            None => build_agent::run(self.release),
         }
     }
 }
 
 /// Runs the chosen layers, prints a summary, and fails if a layer failed.
 pub fn run(options: &Options) -> Result<()> {
-    let mut layers = options.layers();
+    let mut layers = options.layers()?;
     let topic = match layers[..] {
         [Layer::Faults] if options.search.are_given() => Some("faults"),
         _ => layers.iter().find_map(|layer| layer.topic()),
@@ -106,11 +125,11 @@ pub fn run(options: &Options) -> Result<()> {
     if let Some(topic) = topic {
         return run_search(topic, layers[0], options);
     }
-    build(&layers, options)?;
+    let agent = build(&layers, options)?;
     if options.no_run {
         return Ok(());
     }
-    let runner = runner(&layers, options)?;
+    let runner = runner(agent, &layers, options)?;
     for stage in STAGES {
         if let Some(lock) = options.measure_after.as_ref().filter(|_| stage == MEASURING) {
             wait_for_lock(lock)?;
@@ -174,7 +193,10 @@ fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
     if layer == Layer::Simulation && options.search.is_long() {
         arguments.extend(["--config", OPTIMIZED_SIMULATION]);
     }
-    let agent = layer.has_nodes().then(|| build_agent::for_nodes(options.release));
+    let agent = layer.has_nodes().then(|| match options.deb {
+        Some(_) => testbox::build().and_then(|_| options.agent()),
+        None => build_agent::for_nodes(options.release),
+    });
     let agent = agent.transpose()?;
     search::run(topic, &options.search, || {
         let mut command = cargo_test(&arguments);
@@ -183,8 +205,9 @@ fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
     })
 }
 
-/// Builds all layers at once, because most layers alone would keep only one core busy.
-fn build(layers: &[Layer], options: &Options) -> Result<()> {
+/// Builds all layers at once, because most layers alone would keep only one core busy. Returns the path of
+/// the agent, which exists if a layer has nodes.
+fn build(layers: &[Layer], options: &Options) -> Result<PathBuf> {
     prebuild::stop()?;
     let targets = layer::targets(layers);
     let compile = || step::run_verbose("build the tests", cargo_test(&targets).arg("--no-run"));
@@ -197,22 +220,23 @@ fn build(layers: &[Layer], options: &Options) -> Result<()> {
         [Layer::Unit] => compile(),
         _ => build_agent::with_testbox(|| step::run_parallel(vec![Box::new(compile), Box::new(make_tree)])),
     })?;
-    if layers.iter().any(|layer| layer.has_nodes()) {
-        build_agent::run(options.release)?;
-    }
+    let agent = match layers.iter().any(|layer| layer.has_nodes()) {
+        true => options.agent()?,
+        false => build_agent::binary(options.release),
+    };
     if layers.contains(&Layer::Smoke) && !options.gate {
         // A compiler beside the tests would make them time out.
         for program in [bench::scale::PROGRAM, bench::gateway::PINGORA_PEER] {
             build_agent::tool(program, false)?;
         }
     }
-    Ok(())
+    Ok(agent)
 }
 
 /// Starts an empty report, and makes the packages if a layer installs them.
-fn runner(layers: &[Layer], options: &Options) -> Result<Runner> {
+fn runner(agent: PathBuf, layers: &[Layer], options: &Options) -> Result<Runner> {
     let mut runner = Runner {
-        agent: build_agent::binary(options.release),
+        agent,
         selection: options.selection(),
         is_alone: options.alone,
         released: None,
@@ -238,4 +262,31 @@ fn wait_for_lock(path: &Path) -> Result<()> {
         let locked = File::open(path).and_then(|file| file.lock());
         locked.with_context(|| format!("lock {}", path.display()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    fn layers(line: &str) -> Result<Vec<Layer>> {
+        Command::try_parse_from(line.split(' '))?.options.layers()
+    }
+
+    #[test]
+    fn package_is_tested_only_by_layers_that_run_its_programs() {
+        let gate = layers("test --gate --deb skep.deb").unwrap();
+        assert!(gate.contains(&Layer::Web) && gate.contains(&Layer::Machines));
+        assert!(!gate.contains(&Layer::Unit));
+        assert!(layers("test --gate").unwrap().contains(&Layer::Unit));
+        assert_eq!(layers("test --deb skep.deb").unwrap(), [Layer::Basics]);
+        assert!(layers("test swarm unit --deb skep.deb").is_err());
+    }
 }

@@ -24,7 +24,7 @@ use self::kernel::Kernel;
 use self::machine::{CpuMode, Machine};
 use crate::architecture::{Architecture, Program};
 use crate::setup::{self, Purpose, require_root};
-use crate::{build_agent, build_ebpf, step};
+use crate::{build_agent, build_ebpf, package, step};
 
 /// The test targets that depend on the kernel, each with the tests to skip. No skipped test hides a bug.
 /// Without KVM, the CPU is too slow for the leases of floating IPs, for a flood, and for the packet rate of
@@ -71,6 +71,9 @@ pub struct Options {
     /// The targets `swarm` and `machines` run this program instead of a new release build.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    /// Like --program, but with the programs in this Debian package.
+    #[arg(long, value_name = "PACKAGE", conflicts_with = "program")]
+    deb: Option<PathBuf>,
     /// Boots the kernel in this Debian package instead of the cloud kernel, such as one with pages of 16 KiB.
     #[arg(long, value_name = "PACKAGE")]
     kernel: Option<PathBuf>,
@@ -98,8 +101,10 @@ pub fn run(options: &Options) -> Result<()> {
         "KVM cannot run another architecture: leave --kvm out"
     );
     ensure!(
-        options.program.is_none() || options.is_selected(SWARM) || options.is_selected(MACHINES),
-        "only the targets swarm and machines use --program"
+        (options.program.is_none() && options.deb.is_none())
+            || options.is_selected(SWARM)
+            || options.is_selected(MACHINES),
+        "only the targets swarm and machines use --program or --deb"
     );
     ensure!(
         options.arch.is_native() || !options.is_selected(MACHINES),
@@ -139,9 +144,13 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// Returns the `skep` program that the guest runs.
 fn program(options: &Options) -> Result<Program> {
-    let program = match &options.program {
-        Some(path) => Program::from_path(path)?,
-        None => {
+    let program = match (&options.program, &options.deb) {
+        (Some(path), _) => Program::from_path(path)?,
+        (None, Some(deb)) => {
+            let dir = target_dir().join("vm/tested");
+            Program::from_path(&package::extract::programs(deb, &dir)?)?
+        }
+        (None, None) => {
             build_ebpf::run()?;
             Program::from_path(&build_agent::for_architecture(options.arch, true)?)?
         }

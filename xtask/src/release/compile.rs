@@ -28,7 +28,8 @@ pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result
     build_ebpf::build_in_checkout(root, &rust)?;
     let target = root.join("target");
     let mut cargo = build_agent::cargo_build();
-    build_agent::optimize_for_package(&mut cargo);
+    // Link-time optimization makes `skep` a tenth smaller, but adds many minutes, so only a release uses it.
+    cargo.arg("--release").env("CARGO_PROFILE_RELEASE_LTO", "fat");
     architecture.configure_cargo(&mut cargo);
     if architecture.is_native() {
         // With a target, the flags do not apply to build scripts and macros. Both architectures then share

@@ -31,9 +31,9 @@ pub fn package() -> Result<Option<PathBuf>> {
     })
 }
 
-/// The old sources get a target directory of their own. In a shared directory, their programs would replace
-/// those under test.
-fn use_checkout<'a>(cargo: &'a mut Command, root: &Path) -> &'a mut Command {
+/// Runs cargo in another checkout, with a target directory of its own. In a shared directory, its programs
+/// would replace those of this checkout.
+pub(super) fn use_checkout<'a>(cargo: &'a mut Command, root: &Path) -> &'a mut Command {
     cargo
         .current_dir(root)
         .env("CARGO_TARGET_DIR", root.join("target"))
