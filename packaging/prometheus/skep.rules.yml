@@ -138,7 +138,7 @@ groups:
           description: "'skep stats' shows what each task needs."
       # Left out: what users forbid, and ARP requests that another node answers.
       - alert: SkepPacketsDropped
-        expr: sum by (instance, reason) (rate(skep_dropped_packets_total{reason!~"Banned|NotAllowed|FloatingIpArp"}[5m])) > 10
+        expr: sum by (instance, reason) (rate(skep_dropped_packets_total{reason!~"banned|not_allowed|floating_ip_arp"}[5m])) > 10
         for: 5m
         labels: {severity: warning}
         annotations:

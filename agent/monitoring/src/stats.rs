@@ -110,7 +110,7 @@ async fn drops(context: &NodeContext) -> BTreeMap<String, u64> {
         Ok(drops) => {
             let named = drops.into_iter();
             named
-                .map(|(reason, packets)| (format!("{reason:?}"), packets))
+                .map(|(reason, packets)| (reason.name().to_string(), packets))
                 .collect()
         }
         Err(error) => {

@@ -67,7 +67,7 @@ fn only_allowed_clients_connect(fixture: &Fixture) -> Result<()> {
         expect(fixture, to, PORT, [(&own, &own), (OTHER, "timeout")])?;
     }
     let drops = fixture.node(1).skep(&["net", "drops"])?;
-    ensure!(drops.contains("NotAllowed"), "{drops}");
+    ensure!(drops.contains("not_allowed"), "{drops}");
     let addresses = |source| vec![source, targets[0].as_str(), BROADCAST];
     crafted_packets_do_not_bypass(
         fixture,

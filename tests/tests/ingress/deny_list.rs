@@ -59,7 +59,7 @@ fn banned_clients_do_not_connect(fixture: &Fixture) -> Result<()> {
         expect_ban(fixture, to, PORT, true)?;
     }
     let drops = fixture.node(3).skep(&["net", "drops"])?;
-    ensure!(drops.contains("Banned"), "{drops}");
+    ensure!(drops.contains("banned"), "{drops}");
     let url = format!("http://{third}:{PORT}/");
     client::replies(&fixture.node(2).testbox(&["get", &url])?)?[0].server_info()?;
     // The ban affects only published ports.

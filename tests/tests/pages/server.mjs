@@ -256,7 +256,7 @@ function history(since) {
   const flows = [
     flow("fra-1", { service: "shop_web" }, db),
     flow("par-1", { service: "shop_web" }, db),
-    flow("par-1", { service: "blog" }, db, { dropped: "IngressRule", rule: "skep.network.from of shop_db" }),
+    flow("par-1", { service: "blog" }, db, { dropped: "ingress_rule", rule: "skep.network.from of shop_db" }),
     flow("fra-1", { address: "0.0.0.0" }, { service: "mail", port: 25 }, { network: "" }),
   ];
   return { flows: since === "7d" ? [...flows, flow("fra-1", { service: "report" }, db)] : flows, warnings: [] };

@@ -88,7 +88,7 @@ fn failed_flows_are_reported(
     };
     let no_task = [
         ("/to/service", "nobody"),
-        ("/dropped", "NoBackend"),
+        ("/dropped", "no_backend"),
         ("/node", "node2"),
     ];
     from_caller("nobody", &no_task)?;
@@ -100,13 +100,13 @@ fn failed_flows_are_reported(
         .first()
         .context("no address in that network")?
         .to_string();
-    from_caller(&back, &[("/to/task", "server.1"), ("/dropped", "OtherNetwork")])?;
+    from_caller(&back, &[("/to/task", "server.1"), ("/dropped", "other_network")])?;
     let url = format!("http://{}:{PORT}/", fixture.node(3).address());
     let client = fixture.cluster.client.address().to_string();
     let not_allowed = [
         ("/from/address", client.as_str()),
         ("/to/service", "server"),
-        ("/dropped", "NotAllowed"),
+        ("/dropped", "not_allowed"),
     ];
     wait_for_flow(follow, &url, &not_allowed, || {
         let get = ["get", &url, "--timeout-ms", DROP_TIMEOUT_MS];

@@ -211,7 +211,7 @@ impl<'a> Stacks<'a> {
         let output = self.skep(&format!("net isolate on {NETWORK}"))?;
         ensure!(output.contains("the gateway and edge"), "{output}");
         ways.iter().try_for_each(|way| self.assert_refused(blog, way))?;
-        self.wait_for_flow(&[rule, ("/dropped", "Isolated")], || self.get(blog, &ways[0]))?;
+        self.wait_for_flow(&[rule, ("/dropped", "isolated")], || self.get(blog, &ways[0]))?;
         ensure!(
             !self.resolves(blog, "shop_db")? && !self.resolves(blog, "tasks.shop_db")?,
             "names are visible"
@@ -219,7 +219,7 @@ impl<'a> Stacks<'a> {
         for name in ["shop_db", "tasks.shop_db"] {
             let refused = [
                 rule,
-                ("/dropped", "Isolated"),
+                ("/dropped", "isolated"),
                 ("/protocol", "dns"),
                 ("/to/name", name),
             ];

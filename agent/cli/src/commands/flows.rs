@@ -244,7 +244,7 @@ fn verdict_text(flow: &Flow) -> String {
         Verdict::Dropped if !flow.rule.is_empty() => format!("dropped: not allowed by {}", flow.rule),
         Verdict::Dropped => {
             let mut reasons = DropReason::ALL.iter();
-            let matched = reasons.find(|reason| format!("{reason:?}") == flow.dropped);
+            let matched = reasons.find(|reason| reason.name() == flow.dropped);
             // A node with a newer Skep may report a drop reason that this program does not know. Print such a
             // reason as it is.
             format!(
@@ -346,7 +346,7 @@ mod tests {
     #[test]
     fn connections_of_one_pair_are_one_row() {
         let mut sums = FlowTotals::default();
-        for (port, dropped) in [(40_000, ""), (40_001, ""), (40_002, "NoBackend")] {
+        for (port, dropped) in [(40_000, ""), (40_001, ""), (40_002, "no_backend")] {
             sums.add(flow(port, dropped));
         }
         let shown = sums.table();
@@ -375,7 +375,7 @@ mod tests {
         assert!(options("db", None).matches(&flow(1, "")));
         assert!(!options("cache", None).matches(&flow(1, "")));
         assert!(!options("db", Some(Verdict::Dropped)).matches(&flow(1, "")));
-        assert!(options("db", Some(Verdict::Dropped)).matches(&flow(1, "NoBackend")));
+        assert!(options("db", Some(Verdict::Dropped)).matches(&flow(1, "no_backend")));
         assert!(!options("db", Some(Verdict::Refused)).matches(&flow(1, "")));
     }
 
@@ -411,7 +411,7 @@ mod tests {
         };
         assert!(verdict_text(&refused).contains("nothing listens"));
         assert_eq!(
-            verdict_text(&flow(1, "NoBackend")),
+            verdict_text(&flow(1, "no_backend")),
             "dropped: service has no running task"
         );
         assert_eq!(verdict_text(&flow(1, "OfTheFuture")), "dropped: OfTheFuture");

@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn formats_drops() {
         assert_eq!(drops(&from_json(json!({"drops": []}))), "no packet was dropped");
-        let row = json!({"reason": "Land", "packets": 3, "meaning": "packet from an address to itself"});
+        let row = json!({"reason": "land", "packets": 3, "meaning": "packet from an address to itself"});
         assert!(drops(&from_json(json!({"drops": [row]}))).contains("address to itself"));
         assert_eq!(
             drops(&from_json(json!({"drops": [], "error": "not up"}))),

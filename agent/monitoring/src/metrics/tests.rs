@@ -80,7 +80,7 @@ fn measure() -> NodeUsageStats {
             ..HostUsageStats::default()
         },
         tasks: BTreeMap::from([("a".to_string(), task(5)), ("b".to_string(), task(7))]),
-        drops: BTreeMap::from([("NoRoute".to_string(), 3)]),
+        drops: BTreeMap::from([("no_route".to_string(), 3)]),
         requests: BTreeMap::new(),
     }
 }

@@ -377,7 +377,7 @@ pub async fn drops(daemon: &Daemon) -> Drops {
         return failed(NOT_UP.to_string());
     };
     let row = |(reason, packets): (DropReason, u64)| DropCount {
-        reason: format!("{reason:?}"),
+        reason: reason.name().to_string(),
         packets,
         meaning: reason.text().to_string(),
     };

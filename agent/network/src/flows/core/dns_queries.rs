@@ -128,7 +128,7 @@ fn with_violation(mut flow: Flow, violation: &Violation, service: &impl Fn(&str,
         }
     };
     if !violation.is_audited {
-        flow.dropped = format!("{reason:?}");
+        flow.dropped = reason.name().to_string();
     }
     flow
 }
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_hidden_name_is_shown_with_its_rule() {
-        for (is_audited, dropped) in [(false, "Isolated"), (true, "")] {
+        for (is_audited, dropped) in [(false, "isolated"), (true, "")] {
             let rule = Rule::Isolation {
                 network: "shared".to_string(),
                 address: [10, 0, 1, 2].into(),

@@ -270,7 +270,7 @@ mod tests {
         history.add(old.to_vec(), 1);
         assert!(history.since(0).warnings.is_empty());
         let scan = (0..4200).map(|port| Flow {
-            dropped: "EgressRule".to_string(),
+            dropped: "egress_rule".to_string(),
             ..flow("web", port, 2 + i64::from(port))
         });
         history.add(scan.collect(), 20_000);

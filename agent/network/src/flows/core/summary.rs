@@ -293,7 +293,7 @@ impl<'a> NameIndex<'a> {
                 .map_or_else(String::new, |network| network.name.clone()),
             dropped: sample
                 .dropped
-                .map_or_else(String::new, |reason| format!("{reason:?}")),
+                .map_or_else(String::new, |reason| reason.name().to_string()),
             refused: sample.refuses,
             ..Flow::default()
         }

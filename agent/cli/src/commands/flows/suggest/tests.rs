@@ -80,7 +80,7 @@ fn requests_become_valid_labels() {
         (&web, &end("", "169.254.1.53", 53), ""),
         (&web, &end("", "239.255.255.250", 1900), ""),
         (&web, &end("", "255.255.255.255", 1900), ""),
-        (&end("blog", "10.0.1.4", 40_000), &db, "IngressRule"),
+        (&end("blog", "10.0.1.4", 40_000), &db, "ingress_rule"),
     ] {
         suggestions.add(&Flow {
             from: from.clone(),

@@ -153,7 +153,7 @@ fn drop_names_service_and_reason() {
         (flow.from.task.as_str(), flow.to.service.as_str()),
         ("db.1", "db")
     );
-    assert_eq!(flow.dropped, "NoBackend");
+    assert_eq!(flow.dropped, "no_backend");
 }
 
 #[test]
