@@ -20,8 +20,8 @@ x-member: &member
     endpoint_mode: dnsrr
     labels:
       # RabbitMQ replicates its own data. An old disk could break the cluster.
-      skep.volume.backup: "off"
-      skep.volume.replication: "off"
+      skep.volume.backup: "false"
+      skep.volume.replication: "false"
 services:
   rabbit1:
     <<: *member

@@ -13,7 +13,7 @@ services:
       labels:
         # If its node fails, the cache starts on another one, with empty or old data.
         skep.volume.affinity: "false"
-        skep.volume.backup: "off"
+        skep.volume.backup: "false"
 networks:
   private:
     driver: overlay

@@ -63,8 +63,10 @@ pub enum MeshFirewall {
     /// If the host has rules that could refuse them
     Auto,
     /// Always
+    #[value(name = "true")]
     On,
     /// Never
+    #[value(name = "false")]
     Off,
 }
 

@@ -124,7 +124,7 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
 /// `POST /skep/cron`. Responds like `GET`.
 pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
     let request: CronConfig = read_skep_json(body).await?;
-    let cronjob_label = request.reads_swarm_cronjob.then(|| "on".to_string());
+    let cronjob_label = request.reads_swarm_cronjob.then(|| "true".to_string());
     let mut labels = vec![(SWARM_CRONJOB_LABEL, cronjob_label)];
     if let Some(zone) = request.timezone {
         find_zone(&zone).map_err(bad_request)?;

@@ -29,7 +29,7 @@ pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
     if is_on && certificate(&state).is_none() {
         create_certificate(&manager, &state).await?;
     }
-    let changes = (is_on && request.allow_changes).then(|| "on".to_string());
+    let changes = (is_on && request.allow_changes).then(|| "true".to_string());
     set_labels(api, vec![(LISTEN_LABEL, address), (CHANGES_LABEL, changes)]).await?;
     if let Some(secret) = certificate(&state).filter(|_| !is_on) {
         let change = RemoveSecretOrConfig {

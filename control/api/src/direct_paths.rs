@@ -27,7 +27,7 @@ const MAX_PATHS: usize = 65_536;
 /// `POST /skep/swarm/direct`.
 pub async fn set(api: &Api, body: Incoming) -> ApiResult {
     let SetDirectPaths { on } = read_skep_json(body).await?;
-    swarm::set_label(api, LABEL, on.then(|| "on".to_string())).await?;
+    swarm::set_label(api, LABEL, on.then(|| "true".to_string())).await?;
     ok(&EmptyResponse {})
 }
 

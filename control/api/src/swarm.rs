@@ -289,8 +289,8 @@ pub async fn encryption(api: &Api) -> ApiResult {
 /// the docker CLI cannot set. Responds like `GET`.
 pub async fn encrypt(api: &Api, body: Incoming) -> ApiResult {
     let body: SetEncryption = read_skep_json(body).await?;
-    let value = body.always.then(|| encryption::ALWAYS.to_string());
-    let allow_public = body.allow_public.then(|| "on".to_string());
+    let value = body.always.then(|| "true".to_string());
+    let allow_public = body.allow_public.then(|| "true".to_string());
     let labels = vec![
         (encryption::LABEL, value),
         (encryption::ALLOW_PUBLIC_LABEL, allow_public),

@@ -25,12 +25,12 @@ pub const IPV4_ONLY_RULE: &str = "IPv4-only access to published ports";
 /// The swarm's label that puts its default egress rules into audit mode. The rules are the swarm's
 /// [`EGRESS_LABEL`].
 pub const DEFAULT_AUDIT_LABEL: &str = "skep.network.default-audit";
-/// The network label that isolates the stacks on the network: `on` or `audit`.
+/// The network label that isolates the stacks on the network: `true`, `audit` or `false`.
 pub const ISOLATE_LABEL: &str = "skep.network.isolate";
 /// The network label that lists the services which are exempt from isolation.
 pub const PROXY_LABEL: &str = "skep.network.proxy";
-const ON: &str = "on";
-const OFF: &str = "off";
+const ON: &str = "true";
+const OFF: &str = "false";
 const AUDIT: &str = "audit";
 
 /// The service or plain container that owns an endpoint, and its rules.

@@ -13,7 +13,7 @@ macro_rules! drop_reasons {
             /// All reasons, by number.
             pub const ALL: &'static [DropReason] = &[$(DropReason::$variant,)*];
 
-            /// The name in metrics, flows and `skep net drops`. It must not change, because users' alerts match it.
+            /// The name in metrics, flows and `skep net drops`. Users' alerts depend on it.
             pub const fn name(self) -> &'static str {
                 match self { $(DropReason::$variant => $name,)* }
             }
@@ -117,9 +117,14 @@ mod tests {
     fn names_are_unique_and_in_snake_case() {
         for (index, reason) in DropReason::ALL.iter().enumerate() {
             let name = reason.name();
-            let is_snake_case = name.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+            let is_snake_case = name
+                .bytes()
+                .all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'_'));
             assert!(is_snake_case, "{name}");
-            assert!(DropReason::ALL[..index].iter().all(|other| other.name() != name), "{name}");
+            assert!(
+                DropReason::ALL[..index].iter().all(|other| other.name() != name),
+                "{name}"
+            );
         }
     }
 }

@@ -141,11 +141,10 @@ impl Settings {
                 return Err(format!("`{value}` must be json or off"));
             }
             "acme"
-                if !matches!(value, "" | "on" | "true" | "off" | "false" | "staging")
-                    && !value.starts_with("https://") =>
+                if !matches!(value, "" | "true" | "false" | "staging") && !value.starts_with("https://") =>
             {
                 return Err(format!(
-                    "`{value}` must be on, staging, off, or an address that begins with https://"
+                    "`{value}` must be true, staging, false, or an address that begins with https://"
                 ));
             }
             // The proxy and the managers read the other settings.

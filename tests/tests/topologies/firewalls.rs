@@ -140,7 +140,7 @@ impl Hosts {
 
     fn setting_on(&self) -> Result<()> {
         let node = self.0.node(1);
-        self.restart_agent(node, "on")?;
+        self.restart_agent(node, "true")?;
         eventually("the detour", || {
             has_detour(node)?.then_some(()).context("no table")
         })?;
@@ -173,7 +173,7 @@ impl Hosts {
     fn erased_marks(&self) -> Result<()> {
         let (first, second) = (self.0.node(1), self.0.node(2));
         first.docker_ok(&words(
-            "network create -d overlay --label skep.network.isolate=on closed",
+            "network create -d overlay --label skep.network.isolate=true closed",
         ))?;
         let create = |name: &str, options: &str| -> Result<String> {
             Ok(swarm::create(&self.0, name, &words(options), "1/1")?.remove(0).id)
@@ -207,7 +207,7 @@ impl Hosts {
 
     fn setting_off(&self) -> Result<()> {
         let node = self.0.node(1);
-        self.restart_agent(node, "off")?;
+        self.restart_agent(node, "false")?;
         eventually("the bypass", || {
             self.request_as_banned(node)?.server_info().map(drop)
         })?;

@@ -194,7 +194,7 @@ fn end(fixture: &Fixture) -> Result<()> {
     fixture.remove(&["bank"])?;
     fixture
         .node(1)
-        .skep(&["gateway", "on", "--acme", "off", "--set", "acme-ca="])?;
+        .skep(&["gateway", "on", "--acme", "false", "--set", "acme-ca="])?;
     // The next server does not know the account of this one.
     for label in ["skep.gateway.certificate", "skep.gateway.account"] {
         let filter = format!("label={label}");

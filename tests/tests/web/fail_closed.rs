@@ -42,7 +42,7 @@ fn a_wrong_label_fails_closed(fixture: &Fixture) -> Result<()> {
             "skep.http.routers.a.middlewares?",
         ),
         (
-            create("--mount src=a,dst=/a,volume-label=skep.volume.backup=on"),
+            create("--mount src=a,dst=/a,volume-label=skep.volume.backup=true"),
             "no effect on a volume",
         ),
         (
@@ -54,11 +54,11 @@ fn a_wrong_label_fails_closed(fixture: &Fixture) -> Result<()> {
             "no effect on a plain container",
         ),
         (
-            "network create -d overlay --label skep.network.encrypt=always safe".into(),
+            "network create -d overlay --label skep.network.encrypt=true safe".into(),
             "belongs on the swarm",
         ),
         (
-            "volume create --label skep.volume.backup=on".into(),
+            "volume create --label skep.volume.backup=true".into(),
             "belongs on a service",
         ),
         (

@@ -177,7 +177,7 @@ fn a_router_is_enough_unless_the_gateway_is_strict(fixture: &Fixture) -> Result<
         "skep.gateway.strict",
         "skep-gateway",
     ])?;
-    on(&["--acme", "off", "--email", "ops@example.com"])?;
+    on(&["--acme", "false", "--email", "ops@example.com"])?;
     let listed = fixture.node(1).skep(&["gateway", "ls"])?;
     ensure!(
         listed.contains("the gateway is strict") && !listed.contains("no such setting"),

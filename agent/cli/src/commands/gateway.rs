@@ -92,7 +92,7 @@ pub struct OnOptions {
     /// Order certificates, and give the server this address for its warnings
     #[arg(long, value_name = "ADDRESS")]
     email: Option<String>,
-    /// Where certificates are ordered: on (Let's Encrypt), staging, off, or the address of a server's
+    /// Where certificates are ordered: true (Let's Encrypt), staging, false, or the address of a server's
     /// directory
     #[arg(long, value_name = "SERVER")]
     acme: Option<String>,
@@ -169,16 +169,15 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
     let current = existing.as_ref().map(|service| service["Spec"].clone());
     let spec = current.or(saved).unwrap_or_else(default_spec);
     if options.email.is_some() && !spec["Labels"][ACME_LABEL].is_string() {
-        settings.entry(ACME_LABEL.to_string()).or_insert("on".to_string());
+        settings
+            .entry(ACME_LABEL.to_string())
+            .or_insert("true".to_string());
     }
     let spec = apply_options(spec, options, &settings);
-    let is_acme_off = matches!(
-        spec["Labels"][ACME_LABEL].as_str(),
-        None | Some("" | "off" | "false")
-    );
+    let is_acme_off = matches!(spec["Labels"][ACME_LABEL].as_str(), None | Some("" | "false"));
     ensure!(
         options.wildcard.is_empty() || !is_acme_off,
-        "--wildcard needs an ACME server: add --acme on"
+        "--wildcard needs an ACME server: add --acme true"
     );
     dns_challenge::check_wildcards(&options.wildcard).await?;
     match &existing {

@@ -373,8 +373,8 @@ fn isolation_is_compared_only_if_the_file_sets_it() {
     assert_eq!(errors(json!({}), live()), "");
     assert_eq!(errors(mode("audit"), live()), "");
     assert_eq!(errors(proxy("b, a"), live()), "");
-    assert_eq!(errors(mode("off"), Value::Null), "");
-    assert!(errors(mode("on"), Value::Null).ends_with("'skep net isolate on net'"));
+    assert_eq!(errors(mode("false"), Value::Null), "");
+    assert!(errors(mode("true"), Value::Null).ends_with("'skep net isolate on net'"));
     assert!(
         errors(proxy("a,c"), live())
             .ends_with("'skep net isolate on net --audit --no-proxy --proxy a --proxy c'")

@@ -251,7 +251,7 @@ fn skep_only_features_are_reported_and_not_written() {
     cluster
         .spec
         .labels
-        .insert("skep.network.encrypt".to_string(), "always".to_string());
+        .insert("skep.network.encrypt".to_string(), "true".to_string());
     cluster.spec.encryption.auto_lock_managers = true;
     cluster.unlock_key = "SWMKEY-1-new".to_string();
     let difference = all(&skep, &old);

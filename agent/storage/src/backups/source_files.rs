@@ -74,7 +74,7 @@ fn check_holes(files: &[SourceFile]) -> Result<(), Error> {
     let total = holes.iter().copied().fold(0, u64::saturating_add);
     match files.iter().zip(holes).max_by_key(|(_, bytes)| *bytes) {
         Some((file, bytes)) if total > MAX_HOLE_BYTES => Err(Error::Backup(format!(
-            "sparse files have {} GiB of holes, and a backup reads at most {} GiB: shrink or remove {} ({} GiB of holes), or give its service the label skep.volume.backup=off",
+            "sparse files have {} GiB of holes, and a backup reads at most {} GiB: shrink or remove {} ({} GiB of holes), or give its service the label skep.volume.backup=false",
             total >> 30,
             MAX_HOLE_BYTES >> 30,
             path::display(file.path.as_os_str().as_bytes()),

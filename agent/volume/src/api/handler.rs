@@ -286,7 +286,7 @@ fn repository_info(repository: &BackupRepository) -> RepositoryInfo {
 }
 
 fn validate_schedule(schedule: String) -> anyhow::Result<String> {
-    if schedule != backup_labels::OFF {
+    if schedule != "off" {
         Schedule::parse(&schedule, "").map_err(|error| anyhow!("the schedule {schedule:?}: {error}"))?;
     }
     Ok(schedule)
@@ -429,7 +429,7 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         let label = backup_labels::BACKUP;
         ensure!(
             !backup_labels::is_excluded_cluster(&service.spec) || job.recovery_point.is_some(),
-            "service {name} is a cluster that replicates its own data, and an old copy could break it. The label {label}=on allows backups"
+            "service {name} is a cluster that replicates its own data, and an old copy could break it. The label {label}=true allows backups"
         );
     }
     Ok(())

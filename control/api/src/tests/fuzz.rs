@@ -27,7 +27,7 @@ const DICTIONARY: &[&str] = &[
     "skep.cron.schedule=*/5 * * * *", "skep.cron.schedule=@every 1h30m", "skep.cron.schedule=TZ=Asia/Tehran 0 0 3 L * 5#2",
     "skep.cron.timezone=Europe/Berlin", "skep.cron.concurrency=replace", "skep.cron.deadline=1h", "skep.cron.history=2",
     "swarm.cronjob.replicas=2", "skep.ingress.mode=dsr", "skep.ingress.affinity=client", "skep.ingress.allow=10.0.0.0/8, fd00::/8",
-    "skep.ingress.floating-ip=192.0.2.100", "skep.dns.address=192.0.2.7", "skep.dns.zones=swarm.lan", "skep.network.encrypt=always",
+    "skep.ingress.floating-ip=192.0.2.100", "skep.dns.address=192.0.2.7", "skep.dns.zones=swarm.lan", "skep.network.encrypt=true",
     "skep.http.port=80", "skep.http.network=app", "traefik.enable=true", "traefik.http.middlewares.a.forwardauth.address=http://web.app:80/",
     "com.docker.network.driver.mtu=1400", "com.docker.network.driver.overlay.vxlanid_list=16,4097", "encrypted=",
     "web", "app", "ingress", "host", "one", "two", "id-key", "10.0.0.0/24", "10.0.0.1", "fd00::/64", "3fff:ffff::/32", "node.labels.a!=b",

@@ -43,7 +43,7 @@ async fn a_stored_typo_warns_and_a_new_typo_is_refused() {
 #[tokio::test]
 async fn isolation_that_would_protect_nothing_is_refused() {
     let server = manager().await;
-    let isolate = json!({"skep.network.isolate": "on"});
+    let isolate = json!({"skep.network.isolate": "true"});
     for (driver, field, expected) in [
         ("overlay", "Options", "set it with --label"),
         ("bridge", "Options", "set it with --label"),
@@ -59,7 +59,7 @@ async fn isolation_that_would_protect_nothing_is_refused() {
     }
     let body = json!({"Name": "app", "Driver": "overlay", "IPAM": {"Options": isolate}});
     assert_eq!(server.call("POST", "/networks/create", Some(body)).await.0, 400);
-    let body = json!({"Name": "app", "Driver": "overlay", "Labels": {"skep_network_isolate": "on"}});
+    let body = json!({"Name": "app", "Driver": "overlay", "Labels": {"skep_network_isolate": "true"}});
     let (status, response) = server.call("POST", "/networks/create", Some(body)).await;
     assert!(
         status == 201 && response["Warning"].to_string().contains("skep.network.isolate"),

@@ -44,7 +44,7 @@ fn invalid_key_gets_a_suggestion() {
         (Scope::TaskContainer, "skep.ingress.allow=all", "deploy.labels"),
         (
             Scope::Network,
-            "skep.network.encrypt=always",
+            "skep.network.encrypt=true",
             "belongs on the swarm",
         ),
         (
@@ -102,13 +102,28 @@ fn all_durations_have_one_syntax() {
 fn values_are_checked() {
     let is_valid = |label| check(Scope::Gateway, &format!("skep.volume.{label}")).is_ok();
     for label in
-        "backup=off backup=@hourly backup-pause=30s replication=on failover=5m failover=never".split(' ')
+        "backup=false backup=@hourly backup-pause=30s replication=true failover=5m failover=never".split(' ')
     {
         assert!(is_valid(label), "{label}");
     }
-    for label in "backup=false backup-pause=0 backup-pause=1h replication=true replication=0 replication= replication-pause=1h failover=5s".split(' ') {
+    for label in "backup=off backup-pause=0 backup-pause=1h replication=on replication=0 replication= replication-pause=1h failover=5s".split(' ') {
         assert!(!is_valid(label), "{label}");
     }
+}
+
+#[test]
+fn yes_has_one_spelling() {
+    for label in LABELS {
+        for word in ["on", "yes", "always"] {
+            assert!(
+                !label.keywords.contains(&word),
+                "{}: use true, not {word}",
+                label.name
+            );
+        }
+    }
+    let error = check(Scope::Service, "skep.volume.backup=on").unwrap_err();
+    assert!(error.contains("expected true, false or a schedule"), "{error}");
 }
 
 #[test]

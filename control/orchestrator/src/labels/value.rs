@@ -59,7 +59,11 @@ impl Type {
             Type::Devices => return device_label::parse(text).map(drop),
             Type::AddressPorts => return address_ports::parse(text).map(drop),
             Type::Links => return compose_names::parse_links(text).map(drop),
-            Type::Schedule => return Schedule::parse(text, "").map(drop),
+            Type::Schedule if keywords.is_empty() => return Schedule::parse(text, "").map(drop),
+            Type::Schedule => {
+                let explain = |reason| format!("expected {}: {reason}", self.describe(keywords));
+                return Schedule::parse(text, "").map(drop).map_err(explain);
+            }
             Type::TimeZone => return find_zone(text).map(drop),
             Type::Text => true,
         };

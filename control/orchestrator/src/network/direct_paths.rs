@@ -3,7 +3,7 @@
 
 use crate::state::ClusterState;
 
-/// A swarm label whose only value is `on`.
+/// A swarm label whose only value is `true`.
 pub const LABEL: &str = "skep.network.direct";
 
 pub fn is_on(state: &ClusterState) -> bool {

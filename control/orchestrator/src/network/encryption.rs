@@ -12,8 +12,6 @@ use crate::state::*;
 pub const ENCRYPTED_OPTION: &str = "encrypted";
 /// A swarm label that encrypts every network and the routing mesh.
 pub const LABEL: &str = "skep.network.encrypt";
-/// The only valid value of [`LABEL`].
-pub const ALWAYS: &str = "always";
 /// A swarm label that allows unencrypted traffic between public addresses.
 pub const ALLOW_PUBLIC_LABEL: &str = "skep.network.allow-public";
 

@@ -378,8 +378,7 @@ fn cron_bytes() {
 fn item_bytes() {
     let mut world = swarm();
     let mut spec = ClusterSpec::default();
-    spec.labels
-        .insert(encryption::LABEL.into(), encryption::ALWAYS.into());
+    spec.labels.insert(encryption::LABEL.into(), "true".into());
     world.apply(Change::UpdateCluster(UpdateCluster {
         spec: Some(spec),
         ..Default::default()

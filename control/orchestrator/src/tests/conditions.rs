@@ -321,7 +321,7 @@ fn a_node_that_has_not_reported_leaves_its_objects_unknown() {
 
 #[test]
 fn a_backup_label_without_a_repository_is_reported() {
-    for (value, expected) in [("@hourly", 1), ("on", 1), ("off", 0)] {
+    for (value, expected) in [("@hourly", 1), ("true", 1), ("false", 0)] {
         let mut swarm = Swarm::new();
         swarm.label("skep.volume.backup", value);
         assert_eq!(swarm.states("backup"), ["failing"].repeat(expected), "{value}");

@@ -100,7 +100,7 @@ fn jobs_are_started_by_the_swarm_or_by_swarm_cronjob() {
     };
     let mut spec = ClusterSpec::default();
     spec.labels
-        .insert(SWARM_CRONJOB_LABEL.to_string(), "on".to_string());
+        .insert(SWARM_CRONJOB_LABEL.to_string(), "true".to_string());
     let switch = Change::UpdateCluster(UpdateCluster {
         spec: Some(spec),
         ..Default::default()

@@ -122,13 +122,13 @@ fn encrypt_always_covers_all_networks_while_set() {
     let refused = encrypt(&mut world, Some("sometimes")).rejection.unwrap().message;
     assert_eq!(
         refused,
-        "invalid label skep.network.encrypt=sometimes: expected always"
+        "invalid label skep.network.encrypt=sometimes: expected true"
     );
     assert_eq!(partners(&world, "n1"), [""; 0]);
     assert_eq!(unencrypted_networks(&world.state), ["ingress", "plain"]);
     assert!(!is_encrypted(&world));
 
-    assert_eq!(encrypt(&mut world, Some("always")).rejection, None);
+    assert_eq!(encrypt(&mut world, Some("true")).rejection, None);
     // Any node may receive packets of the routing mesh, so n1 gets the keys of all nodes.
     assert_eq!(partners(&world, "n1"), ["n2", "n3"]);
     assert_eq!(unencrypted_networks(&world.state), [""; 0]);

@@ -48,7 +48,7 @@ fn encrypt(state: &mut ClusterState, step: usize) {
     if encryption::is_always_encrypted(state) != (step % 30 < 4) {
         let labels = &mut Arc::make_mut(state.cluster.as_mut().unwrap()).spec.labels;
         if labels.remove(encryption::LABEL).is_none() {
-            labels.insert(encryption::LABEL.into(), encryption::ALWAYS.into());
+            labels.insert(encryption::LABEL.into(), "true".into());
         }
     }
 }

@@ -19,7 +19,7 @@ fn in_shop(name: &str) -> ServiceSpec {
 #[test]
 fn a_peer_is_reported_until_it_exists() {
     let mut world = swarm();
-    let labels = [(ISOLATE_LABEL, "on"), (PROXY_LABEL, "shop_web")];
+    let labels = [(ISOLATE_LABEL, "true"), (PROXY_LABEL, "shop_web")];
     let network = Change::CreateNetwork(CreateNetwork {
         id: "app".into(),
         spec: NetworkSpec {

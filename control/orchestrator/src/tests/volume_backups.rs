@@ -257,7 +257,7 @@ fn clusters_and_caches_are_excluded_with_a_reason() {
     create(&mut world, "helper", &["members", "own"], |_| ());
     create(&mut world, "quiet", &["cache"], |spec| {
         spec.labels
-            .insert(backup_labels::BACKUP.to_string(), "off".to_string());
+            .insert(backup_labels::BACKUP.to_string(), "false".to_string());
     });
     world.settle();
     assert_eq!(tick(&mut world), [(Backup, "own".to_string())]);
@@ -267,7 +267,7 @@ fn clusters_and_caches_are_excluded_with_a_reason() {
         "{left_out:?}"
     );
     assert!(
-        left_out["cache"].contains("skep.volume.backup=off"),
+        left_out["cache"].contains("skep.volume.backup=false"),
         "{left_out:?}"
     );
 }

@@ -180,7 +180,7 @@ fn clusters_caches_and_labelled_services_are_excluded() {
     assert!(
         reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("replicates its own data")
     );
-    assert!(reason(world(label(labels::REPLICATION, "off"))).contains("skep.volume.replication=off"));
+    assert!(reason(world(label(labels::REPLICATION, "false"))).contains("skep.volume.replication=false"));
     assert!(reason(world(label("skep.volume.affinity", "false"))).contains("affinity=false"));
 }
 
@@ -571,16 +571,16 @@ fn a_dead_source_is_not_removed_while_its_standby_reboots() {
     });
     let error = world.apply(removal.clone()).rejection.unwrap().message;
     assert!(
-        error.contains("Start n2") && error.contains("replication=off"),
+        error.contains("Start n2") && error.contains("replication=false"),
         "{error}"
     );
-    update(&mut world, label(labels::REPLICATION, "off"));
+    update(&mut world, label(labels::REPLICATION, "false"));
     accept(&mut world, removal);
 }
 
 #[test]
 fn label_requested_standby_outlives_service_by_a_day() {
-    let mut world = world(label(labels::REPLICATION, "on"));
+    let mut world = world(label(labels::REPLICATION, "true"));
     set_interval(&mut world, 0);
     accept(
         &mut world,

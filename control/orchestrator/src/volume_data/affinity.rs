@@ -121,7 +121,7 @@ mod tests {
     fn labels_pin_all_replicas_unless_affinity_is_false() {
         for label in [
             (AFFINITY_LABEL, "true"),
-            (BACKUP, "on"),
+            (BACKUP, "true"),
             (replication::REPLICATION, "1m"),
             (replication::FAILOVER, "1m"),
         ] {

@@ -6,14 +6,15 @@ use skep_model::*;
 use crate::labels;
 use crate::volume_data::local_volumes;
 
-/// The label that controls backups. Its value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
+/// The label that controls backups. Its value is `true`, `false`, or a schedule as in `skep.cron.schedule`.
 pub const BACKUP: &str = "skep.volume.backup";
 /// This label holds a shell command that runs in the task's container before each backup.
 pub const PRE_BACKUP_COMMAND: &str = "skep.volume.backup-pre-hook";
 /// This label sets the maximum time for which a backup may freeze the task.
 pub const MAX_PAUSE: &str = "skep.volume.backup-pause";
-/// The schedule value that disables backups.
-pub const OFF: &str = "off";
+/// The label values that enable and disable backups or replication.
+pub const ON: &str = "true";
+pub const OFF: &str = "false";
 
 /// The image names (last path component) of clustered software that replicates its own data.
 const CLUSTER_IMAGES: [&str; 13] = [
@@ -48,7 +49,7 @@ pub fn get<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
 
 /// Returns the service's own backup schedule, if it has one.
 pub fn schedule(spec: &ServiceSpec) -> Option<&str> {
-    Some(get(spec, BACKUP)).filter(|text| !["", "on", OFF].contains(text))
+    Some(get(spec, BACKUP)).filter(|text| !["", ON, OFF].contains(text))
 }
 
 /// Returns the maximum freeze time, or 0 if the service has no such label.
@@ -62,7 +63,7 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let spec = &service.spec;
     let name = &spec.name;
     if get(spec, BACKUP) == OFF {
-        Some(format!("service {name} has the label {BACKUP}=off"))
+        Some(format!("service {name} has the label {BACKUP}={OFF}"))
     } else if is_excluded_cluster(spec) {
         Some(format!(
             "service {name} is a cluster that replicates its own data, and an old copy could break it"
@@ -116,10 +117,7 @@ mod tests {
             "host:5000/kafka",
             "bitnami/mariadb-galera:11",
         ] {
-            assert!(
-                is_cluster(image, "", "") && !is_cluster(image, "", "on"),
-                "{image}"
-            );
+            assert!(is_cluster(image, "", "") && !is_cluster(image, "", ON), "{image}");
         }
         for image in [
             "postgres:18",

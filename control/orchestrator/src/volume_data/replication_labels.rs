@@ -5,9 +5,9 @@ use skep_model::*;
 use crate::constraint::{self, Constraint};
 use crate::labels;
 use crate::state::ClusterState;
-use crate::volume_data::backup_labels::{OFF, get};
+use crate::volume_data::backup_labels::{OFF, ON, get};
 
-/// The label that controls replication. Its value is `off`, `on`, or the replication interval.
+/// The label that controls replication. Its value is `true`, `false`, or the replication interval.
 pub const REPLICATION: &str = "skep.volume.replication";
 /// This label holds the constraints that a standby node must meet, or [`ALL_NODES`]. On the swarm, it sets
 /// the default.
@@ -72,7 +72,7 @@ pub fn failover_timeout(spec: &ServiceSpec) -> Option<Nanos> {
 
 /// Whether the label [`REPLICATION`] enables replication.
 pub fn is_enabled(spec: &ServiceSpec) -> bool {
-    get(spec, REPLICATION) == "on" || interval(spec).is_some()
+    get(spec, REPLICATION) == ON || interval(spec).is_some()
 }
 
 /// Checks that the replication and failover labels are consistent.
@@ -83,7 +83,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), String> {
     if failover_timeout(spec).is_some() && get(spec, REPLICATION) == OFF {
         let text = get(spec, FAILOVER);
         return Err(format!(
-            "label {FAILOVER}={text}: failover needs a standby, and the label {REPLICATION} is off"
+            "label {FAILOVER}={text}: failover needs a standby, and the label {REPLICATION} is {OFF}"
         ));
     }
     Ok(())

@@ -43,13 +43,13 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
     let labels = &gateway.spec.labels;
     let setting = |name: &str| labels.get(name).map_or("", |value| value.trim());
     let url = match setting("skep.gateway.acme") {
-        "" | "off" | "false" => return Policy::Off,
-        "on" | "true" => LETS_ENCRYPT,
+        "" | "false" => return Policy::Off,
+        "true" => LETS_ENCRYPT,
         "staging" => STAGING,
         url if url.starts_with("https://") => url,
         other => {
             let text = format!(
-                "the setting skep.gateway.acme is {other}: it must be on, staging, off, or an address that begins with https://"
+                "the setting skep.gateway.acme is {other}: it must be true, staging, false, or an address that begins with https://"
             );
             return Policy::Blocked(text);
         }
@@ -133,7 +133,7 @@ mod tests {
                 roots: None,
             })
         };
-        assert_eq!(of(&[("acme", "on")], &[443, 80]), server(LETS_ENCRYPT, ""));
+        assert_eq!(of(&[("acme", "true")], &[443, 80]), server(LETS_ENCRYPT, ""));
         assert_eq!(
             of(&[("acme", "staging"), ("email", "ops@example.com")], &[443, 80]),
             server(STAGING, "ops@example.com")
@@ -154,9 +154,9 @@ mod tests {
         };
         assert!(reason(&state, &[("acme", "yes")], &[80, 443]).contains("is yes"));
         assert!(reason(&state, &[("acme", "http://ca.example.com")], &[80, 443]).contains("https://"));
-        assert!(reason(&state, &[("acme", "on")], &[8080, 443]).contains("port 80 "));
-        assert!(reason(&state, &[("acme", "on")], &[80, 8443]).contains("port 443 "));
-        let with_roots = [("acme", "on"), ("acme-ca", "roots")];
+        assert!(reason(&state, &[("acme", "true")], &[8080, 443]).contains("port 80 "));
+        assert!(reason(&state, &[("acme", "true")], &[80, 8443]).contains("port 443 "));
+        let with_roots = [("acme", "true"), ("acme-ca", "roots")];
         assert!(reason(&state, &with_roots, &[80, 443]).contains("config roots"));
         let config = SecretOrConfig {
             spec: SecretOrConfigSpec {

@@ -44,7 +44,7 @@ fn build_list(
         Policy::Order(server) => list.server = Some(server.url.clone()),
         Policy::Off => {
             list.error =
-                Some("no certificate is ordered: switch it on with 'skep gateway on --acme on'".into())
+                Some("no certificate is ordered: switch it on with 'skep gateway on --acme true'".into())
         }
         Policy::Blocked(reason) => list.error = Some(format!("no certificate is ordered: {reason}")),
     }

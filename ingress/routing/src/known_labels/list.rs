@@ -214,7 +214,7 @@ pub const LABELS: &[Label] = &[
     label("skep.gateway.https-port", Yes, "8443", "On the gateway. The port that redirects lead to, if it is not 443"),
     label("skep.gateway.trusted-ips", Yes, "10.0.0.0/8", "On the gateway. Proxies in front of it, whose forwarding and PROXY headers count"),
     label("skep.gateway.access-log", Yes, "json", "On the gateway. `json` or `off`"),
-    label("skep.gateway.acme", Yes, "staging", "On the gateway. Where certificates are ordered: `on`, `staging`, `off`, or the address of a server's directory"),
+    label("skep.gateway.acme", Yes, "staging", "On the gateway. Where certificates are ordered: `true`, `staging`, `false`, or the address of a server's directory"),
     label("skep.gateway.acme-ca", Yes, "company-ca", "On the gateway. A config with the root certificate of that server"),
     label("skep.gateway.email", Yes, "ops@example.com", "On the gateway. Where that server sends its warnings"),
     label("skep.gateway.wildcards", Yes, "*.example.com", "On the gateway. The wildcard certificates to order. They need a DNS challenge"),

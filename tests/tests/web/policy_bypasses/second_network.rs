@@ -78,7 +78,7 @@ fn check(scene: &Scene<'_>) -> Result<()> {
     node.skep(&["net", "isolate", "off", NETWORK])?;
 
     // The client is now confined by another network than the server's, so only the client is restricted.
-    let create = "network create --driver overlay --attachable --label skep.network.isolate=on";
+    let create = "network create --driver overlay --attachable --label skep.network.isolate=true";
     docker(scene.fixture, &format!("{create} {ISOLATED}"))?;
     docker(scene.fixture, &format!("network connect {ISOLATED} {BOTH}"))?;
     let result = ipv4_targets.iter().try_for_each(|target| {

@@ -172,15 +172,15 @@ fn changed_option(found: &docker_api::Network, request: &NetworkRequest) -> Opti
 /// sets, so that other settings from `skep net isolate` are kept.
 fn check_isolation(found: &docker_api::Network, labels: &Labels) -> Result<(), String> {
     let live = found.labels.clone().unwrap_or_default();
-    let live_mode = live.get(ISOLATE_LABEL).map_or("off", String::as_str);
+    let live_mode = live.get(ISOLATE_LABEL).map_or("false", String::as_str);
     let mode = match labels.get(ISOLATE_LABEL) {
         Some(mode) => mode.as_str(),
         // The file names proxies but no isolation mode. Proxies have no effect without isolation, so assume
         // that the file wants isolation.
-        None if live_mode == "off" && labels.contains_key(PROXY_LABEL) => "on",
+        None if live_mode == "false" && labels.contains_key(PROXY_LABEL) => "true",
         None => live_mode,
     };
-    let desired_proxies = proxies(labels).filter(|_| mode != "off");
+    let desired_proxies = proxies(labels).filter(|_| mode != "false");
     let live_proxies = proxies(&live).unwrap_or_default();
     if mode == live_mode
         && desired_proxies
@@ -196,7 +196,7 @@ fn check_isolation(found: &docker_api::Network, labels: &Labels) -> Result<(), S
     };
     let name = &found.name;
     let command = match mode {
-        "off" => format!("skep net isolate off {name}"),
+        "false" => format!("skep net isolate off {name}"),
         "audit" => format!("skep net isolate on {name} --audit{options}"),
         _ => format!("skep net isolate on {name}{options}"),
     };

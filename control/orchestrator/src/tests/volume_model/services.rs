@@ -12,7 +12,7 @@ use super::{HOSTS, Model};
 pub type Label = Option<(&'static str, &'static str)>;
 pub const PIN_ALL: Label = Some(("skep.volume.affinity", "true"));
 pub const OPT_OUT: Label = Some(("skep.volume.affinity", "false"));
-const BACK_UP: Label = Some(("skep.volume.backup", "on"));
+const BACK_UP: Label = Some(("skep.volume.backup", "true"));
 
 #[derive(Clone, Copy, Debug)]
 pub enum Mode {

@@ -240,7 +240,7 @@ pub fn failed_removal_precondition(state: &ClusterState, node_id: &NodeId) -> Op
         format!("Start {standby}, and run 'skep volume failover --from {name}' first")
     };
     Some(format!(
-        "node {name} has the data of {}, and {standby} has a standby copy. {advice}. To continue without the data, give its services the label skep.volume.replication=off",
+        "node {name} has the data of {}, and {standby} has a standby copy. {advice}. To continue without the data, give its services the label skep.volume.replication=false",
         replication.volumes.join(", ")
     ))
 }

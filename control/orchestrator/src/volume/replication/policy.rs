@@ -142,7 +142,11 @@ fn settings(state: &ClusterState, node_id: &NodeId, linked: &MoveGroup) -> Resul
     let specs = || users.iter().map(|(service, _)| &service.spec);
     let failover = specs().filter_map(labels::failover_timeout).max();
     if let Some(spec) = specs().find(|spec| get(spec, labels::REPLICATION) == OFF) {
-        let reason = format!("service {} has the label {}=off", spec.name, labels::REPLICATION);
+        let reason = format!(
+            "service {} has the label {}=false",
+            spec.name,
+            labels::REPLICATION
+        );
         return Err(Exclusion {
             reason,
             is_disabled: true,

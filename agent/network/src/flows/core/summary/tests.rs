@@ -218,7 +218,9 @@ fn only_an_isolated_network_is_named_as_the_rule() {
     let end = FlowEnd::default();
     let text = |network: &NetworkAssignment| rule_text(DropReason::Isolated, &end, &end, Some(network));
     assert_eq!(text(&network), "skep.network.isolate");
-    network.labels.insert("skep.network.isolate".into(), "on".into());
+    network
+        .labels
+        .insert("skep.network.isolate".into(), "true".into());
     assert_eq!(text(&network), "skep.network.isolate of back");
 }
 
