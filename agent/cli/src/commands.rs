@@ -23,6 +23,7 @@ pub mod cron;
 pub mod dashboard;
 mod direct_paths;
 pub mod dns;
+mod experimental;
 pub mod explain;
 pub mod floating_ip;
 pub mod flows;
@@ -30,7 +31,7 @@ pub mod gateway;
 mod help;
 pub mod ingress;
 mod join_token;
-mod json_output;
+pub mod json;
 mod labeled_secrets;
 pub mod licences;
 pub mod man_pages;
@@ -230,7 +231,7 @@ pub enum Command {
 
 /// The definition of the command line, with Docker's aliases and the groups and examples of `--help`.
 pub fn command() -> clap::Command {
-    help::decorate(add_aliases(Cli::command()))
+    help::decorate(experimental::mark(add_aliases(Cli::command()), "skep"))
 }
 
 /// Accepts `list` for `ls` and `remove` for `rm`, as the docker CLI does.

@@ -13,7 +13,7 @@ use skep_process::{installed, logging};
 
 use crate::commands::{
     Command, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows, gateway, ingress,
-    licences, man_pages, metrics, migrate, net, network_test, parse, port_forward, ps, restore,
+    json, licences, man_pages, metrics, migrate, net, network_test, parse, port_forward, ps, restore,
     secret_versions, silence, socket_switch, stack, stats, status, swarm, upgrade, version, volume,
 };
 
@@ -58,7 +58,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             runtime.block_on(daemon::uninstall(&agent))
         }
         Command::DockerSocket { command } => runtime.block_on(socket_switch::run(command)),
-        Command::Doctor(options) => runtime.block_on(skep_doctor::run(&options)),
+        Command::Doctor(options) => runtime.block_on(skep_doctor::run(&options, json::Doctor::new)),
         Command::Status(options) => runtime.block_on(status::run(&options)),
         Command::Ps(options) => runtime.block_on(ps::run(&options)),
         Command::Stats(options) => runtime.block_on(stats::run(&options)),

@@ -17,26 +17,25 @@ pub enum Format {
     Json,
 }
 
-impl Format {
-    /// Prints the response as JSON with sorted keys, or as the text that `table` returns for it.
-    pub fn print<T: Serialize>(self, response: T, table: impl FnOnce(T) -> String) -> anyhow::Result<()> {
-        match self {
-            Format::Json => say!("{:#}", serde_json::to_value(response)?),
-            Format::Table => say!("{}", table(response)),
-        }
-        Ok(())
-    }
+/// A type that exists for `--format json`, and whose schema is in the manual. The agent's responses are
+/// internal, and must not implement this trait.
+pub trait Document: Serialize {}
 
-    /// Like [`Self::print`], but keeps the keys in the order of the struct's fields.
-    pub fn print_unsorted<T: Serialize>(
-        self,
-        response: T,
-        table: impl FnOnce(T) -> String,
-    ) -> anyhow::Result<()> {
+impl<T: Document> Document for Vec<T> {}
+impl<T: Document> Document for &T {}
+
+impl Format {
+    /// Prints the document as JSON, or the text that `table` returns.
+    pub fn print(self, document: impl Document, table: impl FnOnce() -> String) -> anyhow::Result<()> {
         match self {
-            Format::Json => say!("{}", serde_json::to_string_pretty(&response)?),
-            Format::Table => say!("{}", table(response)),
+            Format::Json => print_json(&document)?,
+            Format::Table => say!("{}", table()),
         }
         Ok(())
     }
+}
+
+pub fn print_json(document: &impl Document) -> anyhow::Result<()> {
+    say!("{}", serde_json::to_string_pretty(document)?);
+    Ok(())
 }

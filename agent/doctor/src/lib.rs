@@ -9,8 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::bail;
-use serde_json::json;
-use skep_client::output::Format;
+use skep_client::output::{Document, Format, print_json};
 use skep_docker::engine::Engine;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::error_format::chain;
@@ -49,11 +48,14 @@ pub struct Options {
 }
 
 /// Prints the findings. As with `linkerd check`, warnings alone do not fail the command. Nor do silenced
-/// findings.
+/// findings. `document` builds the JSON from the findings that count and those that are silenced.
 ///
 /// # Errors
 /// Fails if a finding has the severity `Error`, or if the checks could not run.
-pub async fn run(options: &Options) -> anyhow::Result<()> {
+pub async fn run<D: Document>(
+    options: &Options,
+    document: fn(&[Finding], &[Finding]) -> D,
+) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can read the firewall and the state of this node: use sudo skep doctor");
     }
@@ -62,10 +64,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     report::replace_own_command(&mut found);
     let has_errors = found.iter().any(|finding| finding.severity == Severity::Error);
     match options.format {
-        Format::Json => {
-            let output = json!({"success": !has_errors, "findings": found, "silenced": silenced});
-            say!("{}", serde_json::to_string_pretty(&output)?);
-        }
+        Format::Json => print_json(&document(&found, &silenced))?,
         Format::Table if found.is_empty() && silenced.is_empty() => {}
         Format::Table => {
             let text = report::render(&found) + &report::render_silenced(&silenced);

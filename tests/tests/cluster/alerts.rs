@@ -124,7 +124,7 @@ fn check_alert_ls(node: &Node) -> Result<()> {
             let text = fault["text"].as_str().unwrap_or_default();
             text.starts_with("service stuck") && fault["since"].is_string() && fault["sent"].is_string()
         };
-        ensure!(faults.any(is_sent) && shown["error"] == "", "{text}");
+        ensure!(faults.any(is_sent) && shown["error"].is_null(), "{text}");
         Ok(Some(()))
     })?;
     Ok(())

@@ -252,7 +252,7 @@ fn restore_retained_store(one: &Node, two: &Node) -> Result<()> {
         "{rows:?}"
     );
     until("a session with the node's own manager", DEFAULT_TIMEOUT, || {
-        let status: serde_json::Value = serde_json::from_str(&one.skep(&["status", "--format", "json"])?)?;
+        let status = skep_tests::http::get(one, "/skep/status")?;
         let session = &status["swarm"]["session"];
         ensure!(session["manager"] == address, "{session}");
         Ok(Some(()))

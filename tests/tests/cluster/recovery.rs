@@ -155,7 +155,7 @@ fn a_backup_is_restored_at_another_address(cluster: &Cluster, dir: &Path) -> Res
         "{output}"
     );
     until("the worker finds the manager", DEFAULT_TIMEOUT, || {
-        let status: serde_json::Value = serde_json::from_str(&two.skep(&["status", "--format", "json"])?)?;
+        let status = skep_tests::http::get(two, "/skep/status")?;
         let session = &status["swarm"]["session"];
         ensure!(session["manager"] == format!("{}:2377", SPARE[0]), "{session}");
         Ok(Some(()))

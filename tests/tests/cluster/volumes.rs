@@ -92,7 +92,7 @@ fn full_disk(fixture: &Fixture) -> Result<()> {
         fixture.release(target)?;
         let done = fixture.wait_for("the end of the move", |of| of.is_finished)?;
         ensure!(
-            done.phase == "failed" && done.error.contains("disk is full"),
+            done.phase == "failed" && done.error().contains("disk is full"),
             "{done:?}"
         );
         fixture.check_service(source)?;
@@ -110,7 +110,7 @@ fn kills(fixture: &Fixture) -> Result<()> {
         // The last case leaves its node off, because the cluster is not needed any more.
         let comes_back = cases != IN_CI || number + 1 < cases.len();
         match kill_during_move(fixture, *case, comes_back) {
-            Ok(done) => println!("    {}: {} {}", name(*case), done.phase, done.error),
+            Ok(done) => println!("    {}: {} {}", name(*case), done.phase, done.error()),
             Err(error) => {
                 println!("    {}: FAILED: {error:#}", name(*case));
                 failed.push(format!("{}: {error:#}", name(*case)));
@@ -165,7 +165,7 @@ fn kill_during_move(fixture: &Fixture, (role, kill, step): Case, comes_back: boo
     }
 
     let decided = fixture.wait_for("a decision", Move::is_decided)?;
-    let is_down = decided.error.contains(&format!("{} is down", victim.name()));
+    let is_down = decided.error().contains(&format!("{} is down", victim.name()));
     if kill == Kill::Node && role != Role::Leader && step != Step::Moved {
         ensure!(decided.phase == "failed" && is_down, "{decided:?}");
         let survivor = if role == Role::Source { target } else { source };

@@ -16,7 +16,7 @@ use skep_model::api::alerts::{AlertRow, AlertStatus, AlertTest};
 use skep_model::{SecretOrConfigId, duration};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK_LABEL, Webhook, host};
 
-use super::json_output::feature_status;
+use super::json;
 use super::labeled_secrets;
 use super::tables::{relative_time, table};
 
@@ -80,10 +80,16 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
         }
         AlertCommand::Status(output) => {
             let status = fetch_status().await?;
-            let json = feature_status(&status, status.server.is_some())?;
-            output.format.print(json, |_| format_delivery(&status))
+            output
+                .format
+                .print(json::AlertStatus::from(&status), || format_delivery(&status))
         }
-        AlertCommand::Ls(output) => output.format.print(&fetch_status().await?, format_status),
+        AlertCommand::Ls(output) => {
+            let status = fetch_status().await?;
+            output
+                .format
+                .print(json::AlertStatus::from(&status), || format_status(&status))
+        }
         AlertCommand::Off => {
             labeled_secrets::remove(webhook_secret_ids().await?).await?;
             say!("alerts are off");

@@ -1,15 +1,14 @@
 //! `skep config`: shows the agent's settings, where each value comes from, and which values a restart will
 //! change. The command fails if the configuration file contains a mistake.
 
-use serde::Serialize;
-use skep_client::output::Format;
+use skep_client::output::{Format, print_json};
 use skep_host::config::ConfigFile;
 use skep_host::say;
 use skep_model::api::setting::{ConfigResponse, Setting, Source};
 
+use super::json;
 use super::tables;
 
-#[derive(Serialize)]
 struct Report {
     /// Why the agent could not be queried. The settings then come from the file and the defaults.
     agent_error: Option<String>,
@@ -42,7 +41,11 @@ pub async fn run(format: Format) -> anyhow::Result<()> {
         },
     };
     match format {
-        Format::Json => say!("{}", serde_json::to_string_pretty(&report)?),
+        Format::Json => print_json(&json::Config {
+            settings: json::list(&report.settings),
+            after_restart: json::list(&report.after_restart),
+            agent_error: report.agent_error,
+        })?,
         Format::Table => print(&report),
     }
     file.map(|_| ())

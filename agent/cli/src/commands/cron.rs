@@ -2,14 +2,13 @@
 //! Schedules are stored as service labels, which `control/orchestrator/src/cron.rs` interprets.
 
 use clap::Subcommand;
-use serde_json::json;
 use skep_client::escape;
-use skep_client::output::{Format, Output};
+use skep_client::output::Output;
 use skep_host::say;
 use skep_model::StringEnum;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, RunStarted, StartRun};
 
-use super::json_output::{TimeFormat, with_rfc3339};
+use super::json;
 use super::service_lookup::with_suggestion;
 use super::tables::{render_table, text_or};
 
@@ -59,9 +58,9 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
             output,
         } => {
             let list: CronList = skep_client::get("/skep/cron").await?;
-            output.format.print(with_rfc3339(&list, TimeFormat::Local)?, |_| {
-                format_services(&list)
-            })
+            output
+                .format
+                .print(json::CronJobs::from(&list), || format_services(&list))
         }
         CronCommand::Ls {
             service: Some(service),
@@ -71,7 +70,7 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
             let runs = with_suggestion(&service, runs).await?;
             output
                 .format
-                .print(with_rfc3339(&runs, TimeFormat::Local)?, |_| format_history(&runs))
+                .print(json::list::<_, json::CronRun>(&runs), || format_history(&runs))
         }
         CronCommand::Run { service, replace } => {
             let path = format!("/skep/cron/{}/run", escape(&service));
@@ -87,9 +86,9 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
                 let is_on = skep_client::get::<CronList>("/skep/cron")
                     .await?
                     .reads_swarm_cronjob;
-                output
-                    .format
-                    .print(json!({"on": is_on}), |_| swarm_cronjob_status(is_on).to_string())
+                output.format.print(json::Switch { on: is_on }, || {
+                    swarm_cronjob_status(is_on).to_string()
+                })
             }
         },
     }
@@ -100,7 +99,11 @@ async fn set_swarm_cronjob(reads_swarm_cronjob: bool, timezone: Option<String>) 
         reads_swarm_cronjob,
         timezone,
     };
-    Format::Table.print(&skep_client::post("/skep/cron", &config).await?, format_services)
+    say!(
+        "{}",
+        format_services(&skep_client::post("/skep/cron", &config).await?)
+    );
+    Ok(())
 }
 
 fn swarm_cronjob_status(is_on: bool) -> &'static str {
@@ -164,6 +167,8 @@ fn format_history(runs: &[CronRun]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use crate::commands::from_json;
 
     use super::*;

@@ -12,7 +12,7 @@ use skep_host::{say, say_error};
 use skep_model::api::ui::{SetUi, UiLink, UiStatus};
 use tokio::time::{Instant, sleep};
 
-use super::json_output::feature_status_from;
+use super::json;
 
 /// How long the dashboard may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,8 +54,9 @@ pub async fn run(command: UiCommand) -> anyhow::Result<()> {
         UiCommand::Link(options) => print(&link(&options.time, options.allow_changes).await?, &options),
         UiCommand::Status(output) => {
             let status: UiStatus = skep_client::get("/skep/ui").await?;
-            let json = feature_status_from(&status, "is_served")?;
-            output.format.print(json, |_| format_status(&status))?;
+            output
+                .format
+                .print(json::Dashboard::from(&status), || format_status(&status))?;
         }
         UiCommand::Off => {
             skep_client::post::<IgnoredAny>("/skep/ui", &SetUi::default()).await?;

@@ -8,6 +8,7 @@ use skep_host::say;
 use skep_model::api::EmptyResponse;
 use skep_model::api::net::{DirectPaths, SetDirectPaths};
 
+use super::json;
 use super::tables::render_table;
 
 const ENDPOINT: &str = "/skep/swarm/direct";
@@ -32,7 +33,7 @@ pub async fn run(command: DirectCommand) -> anyhow::Result<()> {
         DirectCommand::Off => false,
         DirectCommand::Status(Output { format }) => {
             let status: DirectPaths = skep_client::get_from_nodes(ENDPOINT).await?;
-            return format.print(&status, format_paths);
+            return format.print(json::DirectPaths::from(&status), || format_paths(&status));
         }
     };
     skep_client::post::<EmptyResponse>(ENDPOINT, &SetDirectPaths { on }).await?;

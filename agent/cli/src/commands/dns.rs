@@ -11,6 +11,7 @@ use skep_host::say;
 use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
 use tokio::time::{sleep, timeout};
 
+use super::json;
 use super::tables::table;
 
 const ENDPOINT: &str = "/skep/dns/zones";
@@ -46,9 +47,12 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
     let DnsCommand::Zone { command } = command;
     match command {
         ZoneCommand::Add { name } => add(name).await,
-        ZoneCommand::Ls(output) => output
-            .format
-            .print(&skep_client::get(ENDPOINT).await?, format_zones),
+        ZoneCommand::Ls(output) => {
+            let zones: ZoneList = skep_client::get(ENDPOINT).await?;
+            output
+                .format
+                .print(json::Zones::from(&zones), || format_zones(&zones))
+        }
         ZoneCommand::Rm { name } => {
             let ZoneRemoved { zone } = skep_client::delete(&format!("{ENDPOINT}/{}", escape(&name))).await?;
             say!("the swarm no longer serves {zone}");

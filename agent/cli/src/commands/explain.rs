@@ -5,6 +5,7 @@ use skep_client::escape;
 use skep_client::output::Output;
 use skep_orchestrator::explain::Explanation;
 
+use super::json;
 use super::service_lookup::Services;
 
 const MAX_NODES_SHOWN: usize = 10;
@@ -33,10 +34,11 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
             skep_client::get::<Vec<Explanation>>(&format!("/skep/explain/{}", escape(reference))).await;
         findings.extend(found.map_err(|error| services.suggest(reference, error))?);
     }
+    let document: Vec<json::Explanation> = json::list(&findings);
     options
         .output
         .format
-        .print(findings.as_slice(), format_explanations)
+        .print(document, || format_explanations(&findings))
 }
 
 fn format_explanations(findings: &[Explanation]) -> String {

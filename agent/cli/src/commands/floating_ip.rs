@@ -17,6 +17,7 @@ use skep_model::api::ingress::{
 };
 
 use super::ingress::IPV6_ENDPOINT;
+use super::json;
 use super::tables;
 
 /// How long `move` waits for the target node to take over the floating IP. A node can take over only after it
@@ -110,16 +111,20 @@ pub async fn run(command: FloatingIpCommand) -> anyhow::Result<()> {
         FloatingIpCommand::Ls {
             settings: false,
             output,
-        } => output.format.print(
-            fetch_floating_ips().await?.as_slice(),
-            tables::floating_ip_statuses,
-        ),
+        } => {
+            let addresses = fetch_floating_ips().await?;
+            let document: Vec<json::FloatingIp> = json::list(&addresses);
+            output
+                .format
+                .print(document, || tables::floating_ip_statuses(&addresses))
+        }
         FloatingIpCommand::Ls {
             settings: true,
             output,
         } => {
             let addresses: Vec<FloatingIpInfo> = skep_client::get("/skep/floating-ips").await?;
-            output.format.print(addresses.as_slice(), tables::floating_ips)
+            let document: Vec<json::FloatingIpSettings> = json::list(&addresses);
+            output.format.print(document, || tables::floating_ips(&addresses))
         }
         FloatingIpCommand::Move { address, to, detach } => move_to(&address, to, detach).await,
         FloatingIpCommand::Update {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::suggest::Suggestions;
 use self::suggest::swarm::Swarm;
-use super::json_output::{TimeFormat, with_rfc3339};
+use super::json;
 use super::service_lookup::with_suggestion;
 use super::tables::table;
 
@@ -160,10 +160,7 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
         }
         match (options.format, options.follow) {
             _ if options.suggest => suggestions.add(&flow),
-            (Format::Json, _) => {
-                let json: Value = serde_json::from_slice(&line)?;
-                terminal::stream_line(&with_rfc3339(&json, TimeFormat::UnixNanoseconds)?.to_string());
-            }
+            (Format::Json, _) => print_json_line(&flow)?,
             (Format::Table, true) => terminal::stream_line(&format_flow(&flow)),
             (Format::Table, false) => totals.add(flow),
         }
@@ -173,6 +170,11 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
     } else if options.format == Format::Table && !options.follow {
         say!("{}", totals.table());
     }
+    Ok(())
+}
+
+fn print_json_line(flow: &Flow) -> anyhow::Result<()> {
+    terminal::stream_line(&serde_json::to_string(&json::Flow::from(flow))?);
     Ok(())
 }
 
@@ -186,8 +188,7 @@ fn print_history(options: &Options, swarm: &Swarm, mut flows: Vec<Flow>) -> anyh
         say!("{}", suggestions.format(options.service.as_deref(), swarm));
     } else if options.format == Format::Json {
         for flow in &flows {
-            let json = serde_json::to_value(flow)?;
-            terminal::stream_line(&with_rfc3339(&json, TimeFormat::UnixNanoseconds)?.to_string());
+            print_json_line(flow)?;
         }
     } else {
         say!("{}", history::format(&flows, verdict_text));

@@ -3,10 +3,11 @@
 mod deny;
 
 use clap::Subcommand;
-use skep_client::output::{Format, Output};
+use skep_client::output::Output;
+use skep_host::say;
 use skep_model::api::ingress::{Ipv6Status, SetAllowList, SetIpv6};
 
-use super::json_output::feature_status_from;
+use super::json;
 use super::tables;
 
 pub const IPV6_ENDPOINT: &str = "/skep/ingress/ipv6";
@@ -70,14 +71,18 @@ async fn allow(command: AllowCommand) -> anyhow::Result<()> {
             let request = SetAllowList {
                 allow: networks.join(","),
             };
-            Format::Table.print(
-                &skep_client::post(ALLOW_ENDPOINT, &request).await?,
-                tables::allowed,
-            )
+            say!(
+                "{}",
+                tables::allowed(&skep_client::post(ALLOW_ENDPOINT, &request).await?)
+            );
+            Ok(())
         }
-        AllowCommand::Ls(output) => output
-            .format
-            .print(&skep_client::get(ALLOW_ENDPOINT).await?, tables::allowed),
+        AllowCommand::Ls(output) => {
+            let lists = skep_client::get(ALLOW_ENDPOINT).await?;
+            output
+                .format
+                .print(json::AllowLists::from(&lists), || tables::allowed(&lists))
+        }
     }
 }
 
@@ -87,10 +92,12 @@ async fn ipv6(command: Ipv6Command) -> anyhow::Result<()> {
         Ipv6Command::Off => false,
         Ipv6Command::Status(output) => {
             let status: Ipv6Status = skep_client::get(IPV6_ENDPOINT).await?;
-            let json = feature_status_from(&status, "enabled")?;
-            return output.format.print(json, |_| tables::ingress_ipv6(&status));
+            return output
+                .format
+                .print(json::Ipv6::from(&status), || tables::ingress_ipv6(&status));
         }
     };
     let response = skep_client::post(IPV6_ENDPOINT, &SetIpv6 { enabled }).await?;
-    Format::Table.print(&response, tables::ingress_ipv6)
+    say!("{}", tables::ingress_ipv6(&response));
+    Ok(())
 }

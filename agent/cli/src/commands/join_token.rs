@@ -8,6 +8,7 @@ use skep_client::output::Output;
 use skep_host::say;
 use skep_model::api::tokens::{CreateToken, TokenCreated, TokenInfo};
 
+use super::json;
 use super::tables;
 
 const ENDPOINT: &str = "/skep/swarm/tokens";
@@ -48,7 +49,8 @@ pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
         TokenCommand::Create { role, limits } => create(&role, limits).await,
         TokenCommand::Ls(output) => {
             let tokens: Vec<TokenInfo> = skep_client::get(ENDPOINT).await?;
-            output.format.print(tokens.as_slice(), tables::join_tokens)
+            let document: Vec<json::JoinToken> = json::list(&tokens);
+            output.format.print(document, || tables::join_tokens(&tokens))
         }
         TokenCommand::Rm { ids } => {
             for id in ids {

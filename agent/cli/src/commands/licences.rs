@@ -1,30 +1,22 @@
 //! `skep licences`: lists the third-party components of all of Skep's programs, with their versions,
 //! licences and source locations. `build.rs` generates the list. The full licence texts are in the package.
 
-use serde::Serialize;
 use skep_client::output::Format;
 
+use super::json::Component;
 use super::tables;
 
 /// Each line has a name, a version and a licence, separated by tabs.
 const COMPONENTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
 
-#[derive(Serialize)]
-struct Component<'a> {
-    name: &'a str,
-    version: &'a str,
-    licence: &'a str,
-    source: String,
-}
-
 /// # Errors
 /// Fails if the list cannot be serialized as JSON.
 pub fn run(format: Format) -> anyhow::Result<()> {
     let components: Vec<Component> = COMPONENTS.lines().filter_map(parse_component).collect();
-    format.print(components.as_slice(), table)
+    format.print(&components, || table(&components))
 }
 
-fn parse_component(line: &str) -> Option<Component<'_>> {
+fn parse_component(line: &'static str) -> Option<Component> {
     let mut columns = line.split('\t');
     let name = columns.next()?;
     let version = columns.next()?;

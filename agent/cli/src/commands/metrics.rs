@@ -10,7 +10,7 @@ use skep_client::output::{Format, Output};
 use skep_model::api::metrics::{MetricsConfig, MetricsStatus, SetMetrics};
 use skep_orchestrator::metrics_settings::{ALLOW_LABEL, DEFAULT_PORT, LISTEN_LABEL};
 
-use super::json_output::feature_status;
+use super::json;
 
 const PATH: &str = "/skep/metrics";
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,12 +54,8 @@ pub async fn run(command: MetricsCommand) -> anyhow::Result<()> {
         MetricsCommand::Status(output) => output.format,
     };
     let status: Option<MetricsStatus> = skep_client::get(PATH).await?;
-    let is_on = status
-        .as_ref()
-        .is_some_and(|status| status.config.listen.is_some());
-    format.print(feature_status(&status, is_on)?, |_| {
-        format_status(status.as_ref())
-    })
+    let document = json::Metrics::from(status.as_ref().unwrap_or(&MetricsStatus::default()));
+    format.print(document, || format_status(status.as_ref()))
 }
 
 /// Fills in omitted options from the swarm's labels, because the request replaces both settings.

@@ -4,6 +4,7 @@ use clap::Subcommand;
 use skep_client::output::Output;
 
 use super::direct_paths::{self, DirectCommand};
+use super::json;
 use super::network_egress::{self, EgressCommand};
 use super::network_policy::{self, IsolateCommand, PolicyCommand};
 use super::{swarm, tables};
@@ -49,13 +50,16 @@ pub async fn run(command: NetCommand) -> anyhow::Result<()> {
         NetCommand::Policy { command } => network_policy::policy(command).await,
         NetCommand::Direct { command } => direct_paths::run(command).await,
         NetCommand::Drops(Output { format }) => {
-            format.print(&skep_client::get("/skep/net/drops").await?, tables::drops)
+            let drops = skep_client::get("/skep/net/drops").await?;
+            format.print(json::Drops::from(&drops), || tables::drops(&drops))
         }
         NetCommand::Capacity(Output { format }) => {
-            format.print(&skep_client::get("/skep/net/flow-tables").await?, tables::flows)
+            let capacity = skep_client::get("/skep/net/flow-tables").await?;
+            format.print(json::Capacity::from(&capacity), || tables::flows(&capacity))
         }
         NetCommand::Tunnel(Output { format }) => {
-            format.print(&skep_client::get("/skep/net/tunnel").await?, tables::tunnel)
+            let tunnel = skep_client::get("/skep/net/tunnel").await?;
+            format.print(json::Tunnel::from(&tunnel), || tables::tunnel(&tunnel))
         }
         NetCommand::Rekey => swarm::rekey().await,
     }

@@ -1,10 +1,12 @@
 //! `skep net egress`: shows and sets the swarm's default egress rules.
 
 use clap::Subcommand;
-use skep_client::output::{Format, Output};
+use skep_client::output::Output;
+use skep_host::say;
 use skep_model::EGRESS_LABEL;
 use skep_model::api::policy::{EgressList, SetDefaultEgress};
 
+use super::json;
 use super::tables::table;
 
 const ENDPOINT: &str = "/skep/policy/egress";
@@ -34,11 +36,14 @@ pub async fn run(command: EgressCommand) -> anyhow::Result<()> {
                 audit,
             };
             let list: EgressList = skep_client::post(ENDPOINT, &request).await?;
-            Format::Table.print(&list, format_list)
+            say!("{}", format_list(&list));
+            Ok(())
         }
         EgressCommand::Ls(output) => {
             let list: EgressList = skep_client::get(ENDPOINT).await?;
-            output.format.print(&list, format_list)
+            output
+                .format
+                .print(json::Egress::from(&list), || format_list(&list))
         }
     }
 }

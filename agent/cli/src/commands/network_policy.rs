@@ -8,7 +8,7 @@ use skep_model::NetworkIsolation;
 use skep_model::api::policy::{PolicyList, SetIsolation};
 use skep_model::policy::ISOLATE_LABEL;
 
-use super::json_output::feature_status;
+use super::json;
 use super::suggestions::Kind;
 use super::tables::table;
 
@@ -74,10 +74,13 @@ pub async fn isolate(command: IsolateCommand) -> anyhow::Result<()> {
         IsolateCommand::Status(output) => {
             let mut list: PolicyList = skep_client::get(POLICY_ENDPOINT).await?;
             list.rules.retain(|rule| rule.label == ISOLATE_LABEL);
-            let json = feature_status(&list, !list.rules.is_empty())?;
+            let document = json::Isolation {
+                on: !list.rules.is_empty(),
+                rules: json::list(&list.rules),
+            };
             output
                 .format
-                .print(json, |_| format_list(&list, "no network is isolated"))
+                .print(document, || format_list(&list, "no network is isolated"))
         }
     }
 }
@@ -111,7 +114,9 @@ pub async fn policy(command: PolicyCommand) -> anyhow::Result<()> {
     let PolicyCommand::Ls(output) = command;
     let list: PolicyList = skep_client::get(POLICY_ENDPOINT).await?;
     let empty = "no network is isolated, and no service has network rules";
-    output.format.print(&list, |list| format_list(list, empty))
+    output
+        .format
+        .print(json::Policy::from(&list), || format_list(&list, empty))
 }
 
 fn format_list(list: &PolicyList, empty: &str) -> String {

@@ -4,6 +4,7 @@ use skep_client::output::Format;
 use skep_model::StringEnum;
 use skep_model::api::containers::ContainerInfo;
 
+use super::json;
 use super::service_lookup::fetch_containers;
 use super::tables;
 
@@ -29,7 +30,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         "/skep/containers"
     };
     let containers = fetch_containers(endpoint, &options.references).await?;
-    options.format.print(containers, table)
+    let document: Vec<json::Container> = json::list(&containers);
+    options.format.print(document, || table(containers))
 }
 
 /// Formats the containers as a table. Ids and names are shortened, but remain valid as command arguments.

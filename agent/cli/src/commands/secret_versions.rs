@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
 use skep_client::escape;
 use skep_client::output::Output;
 use skep_host::say;
 use skep_model::api::secrets::{ContentRequest, ContentResponse, ContentVersion};
 use skep_orchestrator::duration_format::format_age;
 
+use super::json;
 use super::suggestions::Kind;
 use super::tables::{join_or, render_table};
 
@@ -78,8 +78,8 @@ pub async fn run(command: SecretCommand) -> anyhow::Result<()> {
             let VersionCommand::Ls { target, output } = command;
             let versions: Vec<ContentVersion> =
                 target.suggest(skep_client::get(&target.path()).await).await?;
-            let json = Vec::from_iter(versions.iter().map(version_json));
-            output.format.print(json, |_| format_versions(&versions))
+            let document: Vec<json::ContentVersion> = json::list(&versions);
+            output.format.print(document, || format_versions(&versions))
         }
     }
 }
@@ -118,15 +118,6 @@ async fn update(target: &Target, data: Vec<u8>, revoke: bool) -> anyhow::Result<
         say!("updating {service}: 'docker service ps {service}' shows the progress");
     }
     Ok(())
-}
-
-/// The response has the field names of Docker's API, and the commands print theirs in snake case.
-fn version_json(version: &ContentVersion) -> Value {
-    json!({
-        "replaced_seconds_ago": version.replaced_seconds_ago,
-        "services": version.services,
-        "rollbacks": version.rollbacks,
-    })
 }
 
 fn format_versions(versions: &[ContentVersion]) -> String {

@@ -6,6 +6,7 @@ use skep_client::output::Output;
 use skep_host::say;
 use skep_model::api::silences::{AddSilence, RemoveSilence, SilenceInfo};
 
+use super::json;
 use super::tables::{join_or, relative_time, render_table};
 
 const ENDPOINT: &str = "/skep/silences";
@@ -62,7 +63,8 @@ pub async fn run(command: SilenceCommand) -> anyhow::Result<()> {
         }
         SilenceCommand::Ls(output) => {
             let silences: Vec<SilenceInfo> = skep_client::get(ENDPOINT).await?;
-            output.format.print(silences.as_slice(), format_list)
+            let document: Vec<json::Silence> = json::list(&silences);
+            output.format.print(document, || format_list(&silences))
         }
         SilenceCommand::Rm(target) => {
             let request = RemoveSilence {

@@ -2,10 +2,11 @@
 //! `agent/docker/src/socket/takeover.rs` moves the socket.
 
 use clap::Subcommand;
-use serde_json::json;
 use skep_client::output::Output;
 use skep_docker::socket::takeover;
 use skep_host::docker_socket::{DEFAULT_SOCKET, is_taken};
+
+use super::json;
 
 #[derive(Debug, Subcommand)]
 pub enum DockerSocketCommand {
@@ -26,7 +27,7 @@ pub async fn run(command: DockerSocketCommand) -> anyhow::Result<()> {
         DockerSocketCommand::Status(output) => {
             let is_on = is_taken();
             let owner = if is_on { "Skep" } else { "the Docker Engine" };
-            output.format.print(json!({"on": is_on}), |_| {
+            output.format.print(json::Switch { on: is_on }, || {
                 format!("{DEFAULT_SOCKET} belongs to {owner}")
             })
         }

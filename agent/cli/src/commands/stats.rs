@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use serde::Serialize;
 use skep_client::output::Format;
 use skep_model::NodeUsageStats;
 use skep_model::api::containers::ContainerInfo;
 
+use super::json::Usage;
 use super::service_lookup::fetch_containers;
 use super::tables::render_table;
 
@@ -31,20 +31,6 @@ pub struct Options {
 /// The usage statistics of each node, by node id.
 type NodeStats = BTreeMap<String, NodeUsageStats>;
 
-#[derive(Serialize)]
-struct Row {
-    name: String,
-    node: String,
-    /// CPU usage, as a number of processors.
-    cpu: Option<f64>,
-    memory: Option<u64>,
-    memory_limit: Option<u64>,
-    received: Option<u64>,
-    sent: Option<u64>,
-    read: Option<u64>,
-    written: Option<u64>,
-}
-
 /// Runs `skep stats`. On a terminal, refreshes the output until interrupted.
 ///
 /// # Errors
@@ -58,14 +44,14 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         let containers = fetch_containers("/skep/containers", &options.references).await?;
         let rows = rows(&containers, &before, &current);
         if is_once {
-            return options.format.print(rows.as_slice(), table);
+            return options.format.print(&rows, || table(&rows));
         }
         skep_host::terminal::redraw(&table(&rows));
         before = current;
     }
 }
 
-fn rows(containers: &[ContainerInfo], before: &NodeStats, current: &NodeStats) -> Vec<Row> {
+fn rows(containers: &[ContainerInfo], before: &NodeStats, current: &NodeStats) -> Vec<Usage> {
     let rows = containers.iter().filter_map(|container| {
         let (name, task_id) = container.name.rsplit_once('.')?;
         let (node_id, usage) = current
@@ -78,7 +64,7 @@ fn rows(containers: &[ContainerInfo], before: &NodeStats, current: &NodeStats) -
             let busy = task.cpu?.checked_sub(earlier.tasks.get(task_id)?.cpu?)?;
             Some(busy as f64 / elapsed as f64)
         });
-        Some(Row {
+        Some(Usage {
             name: name.to_string(),
             node: container.node.clone().unwrap_or_default(),
             cpu,
@@ -93,7 +79,7 @@ fn rows(containers: &[ContainerInfo], before: &NodeStats, current: &NodeStats) -
     rows.collect()
 }
 
-fn table(rows: &[Row]) -> String {
+fn table(rows: &[Usage]) -> String {
     let size = |count: Option<u64>| count.map_or("-".to_string(), format_bytes);
     let rows = rows.iter().map(|row| {
         let limit = row

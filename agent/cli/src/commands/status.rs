@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use skep_client::endpoint::Endpoint;
 use skep_client::output::Format;
-use skep_common::time_format::format_time;
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_migrate_common::port_forwarding::{self, redeploy_check};
@@ -15,6 +14,7 @@ use skep_model::StringEnum;
 use skep_model::api::finding::Finding;
 use skep_model::api::status::{Count, Status, SwarmStatus};
 
+use super::json;
 use super::tables::{render_table, table};
 
 /// The max number of output lines. The output and the next prompt then fit an 80 by 24 terminal.
@@ -42,10 +42,13 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         Err(error) if Endpoint::current()?.is_remote() => return Err(error),
         Err(error) => return Err(explain_unreachable(error, options.docker_socket.as_deref()).await),
     };
-    options.format.print(&status, |status| match options.all {
-        true => format!("{}\n\n{}", format_summary(status, usize::MAX), details(status)),
-        false => format_summary(status, MAX_LINES),
-    })
+    let status = &status;
+    options
+        .format
+        .print(json::Status::from(status), || match options.all {
+            true => format!("{}\n\n{}", format_summary(status, usize::MAX), details(status)),
+            false => format_summary(status, MAX_LINES),
+        })
 }
 
 /// Replaces the connection `error` with an explanation if the Docker Engine is in Swarm mode, because the
@@ -236,7 +239,6 @@ fn details(status: &Status) -> String {
             condition.kind.clone(),
             node.map_or(&condition.object, |node| &node.hostname).clone(),
             condition.state.as_str().to_string(),
-            condition.evidence_at.map(format_time).unwrap_or_default(),
         ]
     });
     let shown = status.findings.iter().map(|finding| (finding, "no"));
@@ -248,7 +250,7 @@ fn details(status: &Status) -> String {
         render_table(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
         render_table(&["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"], nodes),
         render_table(&["ID", "NAME", "DESIRED", "STATE", "ERROR"], tasks),
-        render_table(&["KIND", "OBJECT", "CONDITION", "EVIDENCE"], conditions),
+        render_table(&["KIND", "OBJECT", "CONDITION"], conditions),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Subcommand;
-use skep_client::output::{Format, Output};
+use skep_client::output::Output;
 use skep_host::{say, say_error};
 use skep_model::api::net::{Encryption, RekeyResponse, SetEncryption, Tunnel};
 
 use super::join_token::{self, TokenCommand};
-use super::json_output::feature_status_from;
+use super::json;
 use super::{restore, tables};
 
 /// How long other nodes may take to learn a new key. Nodes that are down are not waited for.
@@ -70,15 +70,17 @@ async fn encrypt(command: EncryptCommand) -> anyhow::Result<()> {
         EncryptCommand::Off { allow_public } => (false, allow_public),
         EncryptCommand::Status(output) => {
             let status: Encryption = skep_client::get(endpoint).await?;
-            let json = feature_status_from(&status, "always")?;
-            return output.format.print(json, |_| format_encryption(&status));
+            return output
+                .format
+                .print(json::Encryption::from(&status), || format_encryption(&status));
         }
     };
     let response = skep_client::post(endpoint, &SetEncryption { always, allow_public }).await?;
     if always {
         say_error!("nodes now reach each other by UDP 7947 and 7948, which must be open between them");
     }
-    Format::Table.print(&response, format_encryption)
+    say!("{}", format_encryption(&response));
+    Ok(())
 }
 
 fn format_encryption(response: &Encryption) -> String {

@@ -2,8 +2,11 @@
 //! example. `UPDATE_GOLDEN=1` rewrites the page.
 
 mod grammar;
+mod json_reference;
 mod mentions;
+mod stability;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +21,8 @@ const INTRODUCTION: &str = "# Commands
 <!-- Generated from the help texts. To update: UPDATE_GOLDEN=1 cargo test -p skep reference -->
 
 The `docker` CLI manages the swarm, its nodes, stacks and services. `skep` adds what Docker has no command for. \
-`skep COMMAND --help` prints the same texts as this page. Durations are written as `90s`, `5min`, `8h` or `7d`.
+`skep COMMAND --help` prints the same texts as this page. Durations are written as `90s`, `5min`, `8h` or `7d`. \
+Whatever is marked as experimental [may change in any release](compatibility.md#experimental-features).
 
 All commands follow these rules:
 
@@ -28,7 +32,7 @@ All commands follow these rules:
 4. `ls`, `status` and reports such as `ps` and `flows` change nothing, and accept `--format json`.
 5. `--yes` (`-y`) skips a confirmation, and `--detach` (`-d`) does not wait.
 
-On a terminal, tables wrap at 120 columns. In a pipe, each row is one line. Scripts should read the JSON: its times are in RFC 3339, and the `status` of a feature has the field `on`. There are no Go templates; use `jq`.
+On a terminal, tables wrap at 120 columns. In a pipe, each row is one line. Scripts should read [the JSON](json.md): its times are in RFC 3339, and the `status` of a feature has the field `on`. There are no Go templates; use `jq`.
 
 These options go before the command, and [select a remote host](../guides/ci-cd.md#run-skep-remotely):
 ";
@@ -41,6 +45,30 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
     command
         .get_subcommands()
         .filter(|command| !command.is_hide_set() && command.get_name() != "help")
+}
+
+/// All visible commands by their path, such as `skep volume ls`.
+fn all_commands() -> BTreeMap<String, Command> {
+    let skep = command();
+    let mut all = BTreeMap::new();
+    let mut pending = Vec::from_iter(visible(&skep).map(|child| ("skep".to_string(), child)));
+    while let Some((parent, command)) = pending.pop() {
+        let path = format!("{parent} {}", command.get_name());
+        pending.extend(visible(command).map(|child| (path.clone(), child)));
+        all.insert(path, command.clone());
+    }
+    all
+}
+
+fn assert_golden(file: &str, expected: &str) {
+    let path = root().join(file);
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        fs::write(&path, expected).unwrap();
+    }
+    assert!(
+        fs::read_to_string(path).unwrap() == expected,
+        "{file} is stale; UPDATE_GOLDEN=1 rewrites it"
+    );
 }
 
 /// Escapes Markdown outside of code spans.
@@ -125,14 +153,7 @@ fn the_reference_is_up_to_date() {
             describe(skep.find_subcommand(name).unwrap(), "skep", &mut page);
         }
     }
-    let path = root().join("docs/reference/commands.md");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(&path, &page).unwrap();
-    }
-    assert!(
-        fs::read_to_string(path).unwrap() == page,
-        "commands.md is stale; UPDATE_GOLDEN=1 rewrites it"
-    );
+    assert_golden("docs/reference/commands.md", &page);
 }
 
 #[test]

@@ -6,6 +6,8 @@ use semver::Version;
 use skep_client::output::{Format, Output};
 use skep_model::api::upgrade::{NodeLevel, UpgradeStatus};
 
+use super::json;
+
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
     /// Show the nodes that run an older version of Skep, and the swarm's feature level
@@ -18,15 +20,14 @@ pub enum UpgradeCommand {
 /// # Errors
 /// The agent is unreachable, this node is not a manager, or a node does not support the new level.
 pub async fn run(command: UpgradeCommand) -> anyhow::Result<()> {
-    match command {
-        UpgradeCommand::Status(output) => output
-            .format
-            .print(&skep_client::get("/skep/upgrade").await?, format_status),
-        UpgradeCommand::Finish => Format::Table.print(
-            &skep_client::post_empty("/skep/upgrade/finish").await?,
-            format_status,
+    let (format, status) = match command {
+        UpgradeCommand::Status(output) => (output.format, skep_client::get("/skep/upgrade").await?),
+        UpgradeCommand::Finish => (
+            Format::Table,
+            skep_client::post_empty("/skep/upgrade/finish").await?,
         ),
-    }
+    };
+    format.print(json::Upgrade::from(&status), || format_status(&status))
 }
 
 fn format_status(status: &UpgradeStatus) -> String {

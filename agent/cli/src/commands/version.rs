@@ -1,9 +1,10 @@
 //! `skep version`: prints the versions of this program, of the agent and of the agent's Docker Engine.
 
-use serde_json::json;
 use skep_client::endpoint::Endpoint;
 use skep_client::output::Format;
 use skep_model::api::status::Status;
+
+use super::json;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -21,7 +22,11 @@ pub async fn run(format: Format) -> anyhow::Result<()> {
         lines.push(format!("agent   {agent} at {}", Endpoint::current()?));
     }
     lines.extend(docker.map(|docker| format!("Docker  {docker}")));
-    let versions = json!({"client": VERSION, "agent": agent, "docker": docker});
-    format.print(versions, |_| lines.join("\n"))?;
+    let versions = json::Versions {
+        client: VERSION,
+        agent: agent.cloned(),
+        docker: docker.cloned(),
+    };
+    format.print(versions, || lines.join("\n"))?;
     status.map(drop)
 }

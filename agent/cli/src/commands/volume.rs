@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_client::escape;
 use skep_client::output::Output;
 use skep_client::prompt::confirm;
@@ -25,7 +25,7 @@ use skep_volume::freezer;
 use skep_volume::leases::watchdog;
 
 pub use self::replication::ReplicationCommand;
-use super::json_output::{TimeFormat, with_rfc3339};
+use super::json;
 use super::stats::format_bytes;
 use super::suggestions::Kind;
 use super::tables::{join_or, render_table, text_or};
@@ -191,8 +191,9 @@ async fn execute(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Ls(output) => {
             let volumes: VolumeList = skep_client::get_from_nodes("/skep/volumes").await?;
-            let json = with_rfc3339(&volumes, TimeFormat::UnixSeconds)?;
-            output.format.print(json, |_| table(volumes))?;
+            output
+                .format
+                .print(json::Volumes::from(&volumes), || table(volumes))?;
         }
         VolumeCommand::Inspect { volume, .. } => {
             let found: Value =
@@ -243,8 +244,8 @@ async fn backup(command: BackupCommand) -> anyhow::Result<()> {
         BackupCommand::Create(which) => backups::save(which).await,
         BackupCommand::Ls { volume, output } => {
             let backups = backups::fetch_all(volume.as_deref()).await?;
-            let json = with_rfc3339(&backups, TimeFormat::UnixNanoseconds)?;
-            output.format.print(json, |_| backups::format_backups(backups))
+            let document: Vec<json::Backup> = json::list(&backups);
+            output.format.print(document, || backups::format_backups(backups))
         }
         BackupCommand::Test { which, choice } => backups::test(which, choice).await,
         BackupCommand::Prune => {
@@ -258,8 +259,11 @@ async fn job(command: JobCommand) -> anyhow::Result<()> {
     match command {
         JobCommand::Ls(output) => {
             let (moves, jobs) = (moves::fetch_all().await?, jobs::fetch_all().await?);
-            let listing = with_rfc3339(&json!({"moves": moves, "jobs": jobs}), TimeFormat::UnixSeconds)?;
-            output.format.print(listing, |_| {
+            let document = json::VolumeJobs {
+                moves: json::list(&moves),
+                jobs: json::list(&jobs),
+            };
+            output.format.print(document, || {
                 let tables = [move_format::moves(moves), jobs::format_jobs(jobs)];
                 let tables = Vec::from_iter(tables.into_iter().flatten());
                 text_or(
@@ -347,6 +351,8 @@ fn table(response: VolumeList) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use crate::commands::from_json;
 
     use super::*;

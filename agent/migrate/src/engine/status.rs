@@ -3,12 +3,13 @@
 use std::fmt;
 
 use serde::Serialize;
-use skep_client::output::Format;
+use skep_client::output::{Document, Format, print_json};
 use skep_host::say;
 
 use super::status_report::Report;
 
 #[derive(Clone, Copy, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
     NotStarted,
@@ -21,6 +22,7 @@ pub enum State {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Status {
     state: State,
     /// The state in words, and what to do next. May be empty.
@@ -32,6 +34,8 @@ pub struct Status {
     #[serde(skip)]
     format: Format,
 }
+
+impl Document for Status {}
 
 impl Status {
     /// In text, prints the message at once, because the details take time and may fail.
@@ -51,7 +55,7 @@ impl Status {
     /// Prints what [`Status::begin`] has not printed.
     pub fn finish(self) -> anyhow::Result<()> {
         if self.format == Format::Json {
-            return self.format.print(self, |_| String::new());
+            return print_json(&self);
         }
         if let Some(placement) = &self.placement {
             say!("\n{placement}");
@@ -65,6 +69,7 @@ impl Status {
 
 /// The stacks and services in each swarm. Each entry names those that migrate together.
 #[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Placement {
     pub hosts: Vec<HostPlacement>,
     pub in_docker: Vec<String>,
@@ -75,6 +80,7 @@ pub struct Placement {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct HostPlacement {
     pub name: String,
     pub swarm: HostSwarm,
@@ -84,6 +90,7 @@ pub struct HostPlacement {
 }
 
 #[derive(Clone, Copy, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum HostSwarm {
     Docker,
@@ -125,5 +132,26 @@ pub fn section(heading: &str, lines: &[String]) -> String {
     match lines.is_empty() {
         true => String::new(),
         false => format!("\n\n{heading}:\n  {}", lines.join("\n").replace('\n', "\n  ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    #[test]
+    fn the_schema_is_up_to_date() {
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/reference/migrate-status.schema.json"
+        );
+        let schema = format!("{:#}\n", serde_json::json!(schemars::schema_for!(super::Status)));
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(path, &schema).unwrap();
+        }
+        assert!(
+            fs::read_to_string(path).unwrap() == schema,
+            "{path} is stale; UPDATE_GOLDEN=1 rewrites it"
+        );
     }
 }

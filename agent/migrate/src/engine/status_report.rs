@@ -16,6 +16,7 @@ use crate::core::swarmkit::{OldSwarm, OldTask};
 
 /// The numbers of services, secrets, configs and running tasks in a swarm.
 #[derive(serde::Serialize, serde::Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Counts {
     services: usize,
     secrets: usize,
@@ -66,6 +67,7 @@ pub async fn show_after(before: &Counts) -> anyhow::Result<()> {
 
 /// The state of Skep's swarm after a migration.
 #[derive(serde::Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Report {
     counts: Counts,
     /// The tasks that do not run, each with the reason.
@@ -75,6 +77,7 @@ pub struct Report {
 
 /// A host of the old swarm that has not joined yet.
 #[derive(serde::Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 struct AwaitedHost {
     name: String,
     role: String,

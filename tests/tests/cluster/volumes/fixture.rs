@@ -56,13 +56,17 @@ impl Step {
 #[derive(Debug, Deserialize)]
 pub struct Move {
     pub phase: String,
-    pub error: String,
+    error: Option<String>,
     pub is_finished: bool,
     pub retained: Vec<serde_json::Value>,
     sent_bytes: u64,
 }
 
 impl Move {
+    pub fn error(&self) -> &str {
+        self.error.as_deref().unwrap_or_default()
+    }
+
     pub fn is_decided(&self) -> bool {
         self.phase == "moved" || self.phase == "failed"
     }

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use serde_json::Value;
 use skep_tests::client::unix_ms;
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::{Cluster, Node, Session, command, until};
+use skep_tests::{Cluster, Node, Session, command, http, until};
 
 use super::detection;
 use super::traffic::{SMOKE_DURATION, Traffic, TrafficResults};
@@ -288,7 +288,7 @@ impl Swarm {
         } else {
             (port(victim), service_name(victim))
         };
-        let index = self.node_index(other, victim)?;
+        let index = Self::node_index(other, victim)?;
         let begin_ms = unix_ms();
         let scaled = variant == Variant::Scaled;
         let duration = if scaled {
@@ -347,13 +347,12 @@ impl Swarm {
     }
 
     /// Returns the index that identifies `node` in the agents' logs.
-    fn node_index(&self, via: &Node, node: &Node) -> Result<u32> {
-        let text = self.skep(via, &["status", "--format", "json"])?;
-        let status: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
+    fn node_index(via: &Node, node: &Node) -> Result<u32> {
+        let status = http::get(via, "/skep/status")?;
         let mut nodes = status["swarm"]["nodes"].as_array().into_iter().flatten();
         let entry = nodes.find(|entry| entry["hostname"] == node.name());
         let index = entry.and_then(|entry| entry["index"].as_u64());
-        let index = index.with_context(|| format!("{} has no index in {text}", node.name()))?;
+        let index = index.with_context(|| format!("{} has no index in {status}", node.name()))?;
         Ok(u32::try_from(index)?)
     }
 }

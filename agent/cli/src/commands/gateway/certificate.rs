@@ -22,6 +22,7 @@ use skep_model::api::certificates::{CertificateList, CertificateRow};
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, ORDER_LABEL};
 use skep_routing::certificate::{Certificate, bundle};
 
+use crate::commands::json;
 use crate::commands::labeled_secrets;
 use crate::commands::tables::{join_or, relative_time, table, text_or};
 
@@ -71,7 +72,12 @@ pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
             say!("{name}: {}", title(&certificate.names));
             Ok(())
         }
-        CertificateCommand::Ls(output) => output.format.print(&fetch_list().await?, format_certificates),
+        CertificateCommand::Ls(output) => {
+            let list = fetch_list().await?;
+            output
+                .format
+                .print(json::Certificates::from(&list), || format_certificates(&list))
+        }
         CertificateCommand::Rm { name } => {
             let found = labeled_secrets::find(&name, &[CERTIFICATE_LABEL, ORDER_LABEL]).await?;
             if found.is_empty() {

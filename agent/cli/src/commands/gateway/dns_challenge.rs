@@ -20,6 +20,7 @@ use skep_orchestrator::gateway::DNS_CHALLENGE_LABEL;
 use skep_routing::settings::can_be_ordered;
 
 use super::certificate::fetch_list;
+use crate::commands::json;
 use crate::commands::labeled_secrets;
 use crate::commands::tables::table;
 
@@ -110,7 +111,8 @@ pub async fn run(command: DnsChallengeCommand) -> anyhow::Result<()> {
         DnsChallengeCommand::Set(options) => set(options).await,
         DnsChallengeCommand::Ls(output) => {
             let rows = fetch_list().await?.dns_challenges;
-            output.format.print(&rows, |rows| format_rows(rows))
+            let document: Vec<json::DnsChallenge> = json::list(&rows);
+            output.format.print(document, || format_rows(&rows))
         }
         DnsChallengeCommand::Rm { domain } => rm(&domain).await,
     }

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use serde_json::{Value, json};
-use skep_client::output::{Format, Output};
+use skep_client::output::{Format, Output, print_json};
 use skep_host::say;
 use skep_model::api::gateway::{ExposedServiceInfo, GatewayInfo, HostInfo};
 use skep_orchestrator::gateway::STRICT_LABEL;
@@ -24,6 +24,7 @@ use skep_routing::settings::Settings;
 use skep_routing::table::{RouteDecision, Router, Table};
 
 use super::service::{find_service, update};
+use crate::commands::json;
 use crate::commands::tables::table;
 
 /// Prefix of the gateway service's labels that define shared middlewares.
@@ -125,10 +126,11 @@ pub async fn list(output: &Output) -> anyhow::Result<()> {
     let config = fetch_config().await?;
     let report = Table::new(&config.feed, None).report();
     match output.format {
-        Format::Json => {
-            let listing = json!({"on": config.is_on, "routers": report.routers, "problems": report.problems});
-            say!("{}", serde_json::to_string_pretty(&listing)?);
-        }
+        Format::Json => print_json(&json::Routes {
+            on: config.is_on,
+            routers: json::list(&report.routers),
+            problems: json::list(&report.problems),
+        })?,
         Format::Table => {
             if !config.is_on {
                 say!("the gateway is off: 'skep gateway on' would serve this\n");
@@ -326,11 +328,13 @@ fn print(labels: &BTreeMap<String, String>, format: Format) -> anyhow::Result<()
     });
     match format {
         Format::Json => {
-            let mut all: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
+            let mut all: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
             for (name, option, value) in shared {
-                all.entry(name).or_default().insert(option, value);
+                all.entry(name.into())
+                    .or_default()
+                    .insert(option.into(), value.into());
             }
-            say!("{}", serde_json::to_string_pretty(&all)?);
+            print_json(&json::Middlewares(all))?;
         }
         Format::Table => {
             let mut rows = table(&["MIDDLEWARE", "OPTION", "VALUE"]);

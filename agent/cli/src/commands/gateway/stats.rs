@@ -5,11 +5,14 @@ use skep_client::output::Output;
 use skep_model::api::Fallible;
 use skep_model::api::gateway::RouterStats;
 
+use crate::commands::json;
 use crate::commands::tables::table;
 
 pub async fn show(output: &Output) -> anyhow::Result<()> {
     let response: Fallible<Vec<RouterStats>> = skep_client::get("/skep/gateway/stats").await?;
-    output.format.print(response.into_result()?, format_stats)
+    let rows = response.into_result()?;
+    let document: Vec<json::RouterStats> = json::list(&rows);
+    output.format.print(document, || format_stats(rows))
 }
 
 fn format_stats(rows: Vec<RouterStats>) -> String {

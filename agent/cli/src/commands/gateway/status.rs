@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use serde::Serialize;
 use skep_client::docker_api::Task;
 use skep_client::json_accessors::list;
 use skep_client::output::Output;
@@ -12,24 +11,13 @@ use skep_routing::table::Table;
 
 use super::routes::fetch_config;
 use super::service::{fetch_all_tasks, find_service};
+use crate::commands::json::GatewayStatus as Status;
 use crate::commands::tables::render_table;
-
-#[derive(Default, Serialize)]
-struct Status {
-    on: bool,
-    ports: Vec<u64>,
-    tasks_running: usize,
-    tasks_desired: usize,
-    /// The last errors on the nodes whose gateway does not run.
-    task_errors: BTreeSet<String>,
-    routers_served: usize,
-    label_errors: usize,
-}
 
 /// Prints the gateway's status.
 pub async fn show(output: &Output) -> anyhow::Result<()> {
     let Some(service) = find_service().await? else {
-        return output.format.print(Status::default(), format_status);
+        return print(output, Status::default());
     };
     let tasks = fetch_all_tasks().await?;
     let report = Table::new(&fetch_config().await?.feed, None).report();
@@ -45,7 +33,11 @@ pub async fn show(output: &Output) -> anyhow::Result<()> {
             .count(),
         ..summarize(&tasks)
     };
-    output.format.print(status, format_status)
+    print(output, status)
+}
+
+fn print(output: &Output, status: Status) -> anyhow::Result<()> {
+    output.format.print(&status, || format_status(&status))
 }
 
 /// Fills in the fields about tasks. Each node counts once, also while its task waits for a restart.
@@ -72,7 +64,7 @@ fn summarize(tasks: &[Task]) -> Status {
     }
 }
 
-fn format_status(status: Status) -> String {
+fn format_status(status: &Status) -> String {
     if !status.on {
         return "the gateway is off: 'skep gateway on' starts it".to_string();
     }

@@ -9,6 +9,7 @@ use skep_host::say;
 use skep_model::api::ingress::{AddBans, BanInfo, DenyListUpdated, RemoveBans};
 use skep_orchestrator::network::deny_list::{self, MAX_BANS};
 
+use crate::commands::json;
 use crate::commands::tables::{relative_time, render_table};
 
 const ENDPOINT: &str = "/skep/ingress/deny";
@@ -72,8 +73,9 @@ pub async fn run(command: DenyCommand) -> anyhow::Result<()> {
         }
         DenyCommand::Ls { client, output } => {
             let client = skep_client::escape(&client.unwrap_or_default());
-            let bans = skep_client::get(&format!("{ENDPOINT}?client={client}")).await?;
-            return output.format.print_unsorted(bans, table);
+            let bans: Vec<BanInfo> = skep_client::get(&format!("{ENDPOINT}?client={client}")).await?;
+            let document: Vec<json::Ban> = json::list(&bans);
+            return output.format.print(document, || table(bans));
         }
     };
     for warning in response.warnings {

@@ -2,8 +2,7 @@
 
 use clap::Command;
 
-use super::visible;
-use crate::commands::command;
+use super::all_commands;
 
 /// The words that the grammar replaces with `ls`, `rm`, `on`, `off` and `status`.
 const SYNONYMS: [&str; 14] = [
@@ -20,12 +19,8 @@ const MASS_NOUNS: [&str; 4] = ["dns", "egress", "ingress", "metrics"];
 
 /// Calls `check` with the path and the definition of each visible command.
 fn for_each_command(check: impl Fn(&str, &Command)) {
-    let skep = command();
-    let mut pending = Vec::from_iter(visible(&skep).map(|child| ("skep".to_string(), child)));
-    while let Some((parent, command)) = pending.pop() {
-        let path = format!("{parent} {}", command.get_name());
-        check(&path, command);
-        pending.extend(visible(command).map(|child| (path.clone(), child)));
+    for (path, command) in all_commands() {
+        check(&path, &command);
     }
 }
 

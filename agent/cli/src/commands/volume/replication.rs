@@ -13,7 +13,7 @@ use skep_volume::replication::user_commands::{FailoverProposal, Overview, Replic
 use super::backups::since;
 use super::jobs::request;
 use super::{moves, unpack};
-use crate::commands::json_output::{TimeFormat, feature_status, with_rfc3339};
+use crate::commands::json;
 use crate::commands::stats::format_bytes;
 use crate::commands::tables::table;
 
@@ -67,9 +67,9 @@ pub async fn run(command: ReplicationCommand) -> anyhow::Result<()> {
     match command {
         ReplicationCommand::Status(output) => {
             let overview = request(ListReplications).await?;
-            let json = with_rfc3339(&overview, TimeFormat::UnixNanoseconds)?;
-            let json = feature_status(&json, overview.interval_s > 0)?;
-            output.format.print(json, |_| format_overview(overview))?;
+            output
+                .format
+                .print(json::Replications::from(&overview), || format_overview(overview))?;
         }
         ReplicationCommand::On { every, nodes } => {
             // Set the node constraints before turning replication on, so that no data goes to an excluded

@@ -15,7 +15,7 @@ use skep_volume::api::requests::{
 use skep_volume::backups::other_swarms::NONE;
 
 use super::jobs::request;
-use crate::commands::json_output::feature_status;
+use crate::commands::json;
 
 const CONFIRM_FIRST: &str =
     "first confirm that you have the password of the present backups: skep volume backup password confirm";
@@ -84,8 +84,9 @@ pub async fn off() -> anyhow::Result<()> {
 
 pub async fn show(format: Format) -> anyhow::Result<()> {
     let repository = request(GetRepository).await?;
-    let json = feature_status(&repository, repository.is_some())?;
-    format.print(json, |_| format_repository(repository))
+    format.print(json::Repository::from(&repository), || {
+        format_repository(repository)
+    })
 }
 
 pub async fn on(options: RepositoryOptions) -> anyhow::Result<()> {
