@@ -36,7 +36,7 @@ pub enum By {
     RefersTo,
     /// A service's value of the label `skep.volume.group`. An empty text marks every service with that label.
     Group,
-    /// The source of each writable mount of a service. Templates are not expanded.
+    /// The source of each writable mount in a service's spec or previous spec. Templates are not expanded.
     Writes,
     /// Marks a task that should run but has no addresses or no node yet.
     Waiting,

@@ -83,7 +83,8 @@ impl Indexed for Service {
         if let Some(group) = placement_labels::group(&self.spec) {
             keys.extend([key(By::Group, group), key(By::Group, "")]);
         }
-        let mounts = self.spec.task.container.mounts.iter();
+        let specs = [&self.spec].into_iter().chain(&self.previous_spec);
+        let mounts = specs.flat_map(|spec| &spec.task.container.mounts);
         let written = mounts.filter(|mount| !mount.read_only && !mount.source.is_empty());
         keys.extend(written.map(|mount| key(By::Writes, &mount.source)));
         keys.extend(mark(By::Policy, policy::count_rules(&self.spec) > 0));

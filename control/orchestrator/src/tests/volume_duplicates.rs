@@ -33,6 +33,16 @@ fn a_duplicate_waits_while_the_original_has_replicas() {
 }
 
 #[test]
+fn a_duplicate_waits_until_an_update_has_replaced_the_tasks_of_the_original() {
+    for change in ["--unmount data", "--env A=1"] {
+        let update = format!("service update db {change} --order start-first");
+        assert_eq!(nodes_after("new", &[DB, RENAMED, &update]), "n1", "{change}");
+        let stuck = format!("{update} --constraint node.hostname==none");
+        assert_eq!(nodes_after("new", &[DB, RENAMED, &stuck]), "-", "{change}");
+    }
+}
+
+#[test]
 fn an_original_that_is_scaled_up_again_waits_for_the_running_duplicate() {
     let scale = |replicas| format!("service update db --replicas {replicas}");
     let commands = [DB, RENAMED, &scale(0), &scale(1)];

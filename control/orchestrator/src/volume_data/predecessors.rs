@@ -1,8 +1,8 @@
 //! Decides on a node whether a container must wait until another one has stopped writing to its volumes. The
 //! managers cannot decide this, because they forget a removed task while its node is down.
 //!
-//! A container's *predecessor* writes to one of the same volumes, and is being stopped. It is either the
-//! earlier task of the same slot, or a task that was removed with its service or by a scale-down.
+//! A container's *predecessor* writes to one of the same volumes, and is being stopped. It is the earlier
+//! task of the same slot, a task of another service, or a task that a scale-down has removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,9 +62,10 @@ pub fn wait_reason(
     let is_start_first = others().any(|old| old.slot == new.slot && keeps_running(old));
     others().filter(|old| !keeps_running(old)).find_map(|old| {
         let is_removed = task_of(old).is_none_or(|task| task.desired_state >= TaskState::Remove);
+        let is_foreign = old.service_id != new.service_id;
         let must_wait = |volume: &str| match old.slot == new.slot {
             true => !is_start_first,
-            false => is_removed && !neighbors.has_run_beside(&new.service_id, old, volume),
+            false => (is_removed || is_foreign) && !neighbors.has_run_beside(&new.service_id, old, volume),
         };
         let mut shared = volumes(assignments, new)
             .filter(|volume| volumes(assignments, old).any(|other| other == *volume));
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_waits_for_a_removed_task_and_for_its_own_slot() {
+    fn a_writer_waits_for_a_container_that_is_being_stopped() {
         let old = writer("db.1.old", "data");
         let waits = |new: &str, source: &str, tasks: &[(&str, TaskState)]| {
             wait_reason(
@@ -136,7 +137,9 @@ mod tests {
         assert!(waits("postgres.1.new", "data", &[]).is_some());
         assert!(waits("db.1.new", "data", &[("old", Shutdown)]).is_some());
         assert_eq!(waits("postgres.1.new", "other", &[]), None);
-        assert_eq!(waits("dump.1.new", "data", &[("old", Shutdown)]), None);
+        assert!(waits("postgres.1.new", "data", &[("old", Shutdown)]).is_some());
+        assert_eq!(waits("db.2.new", "data", &[("old", Shutdown)]), None);
+        assert_eq!(waits("dump.1.new", "data", &[("old", Running)]), None);
         assert_eq!(waits("db.1.new", "data", &[("old", Running)]), None);
     }
 

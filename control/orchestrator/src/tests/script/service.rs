@@ -60,6 +60,7 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
         "secret" => task.container.secrets.push(payload_reference(value)),
         "config" => task.container.configs.push(payload_reference(value)),
         "no-secret" => task.container.secrets.retain(|s| s.name != value),
+        "unmount" => task.container.mounts.retain(|mount| mount.source != value),
         "volume" | "read" | "bind" => task.container.mounts.push(Mount {
             kind: if option == "bind" {
                 MountKind::Bind

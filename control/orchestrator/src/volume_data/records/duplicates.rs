@@ -3,7 +3,8 @@
 //! duplicate, because `docker stack deploy` keeps the old service.
 //!
 //! The newer service waits while the older one has replicas. The older one waits only while the newer one runs,
-//! which happens if it was scaled to 0 meanwhile.
+//! which happens if it was scaled to 0 meanwhile. If an update makes the older service differ, the newer one
+//! waits until the tasks from before that update have ended.
 
 use std::collections::BTreeSet;
 
@@ -71,19 +72,27 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
     let mut conflicts = Vec::new();
     for mount in task.spec.container.mounts.iter().filter(|mount| !mount.read_only) {
         let others = state.services.by(By::Writes, &mount.source);
-        for duplicate in others.filter(|other| is_duplicate(service, other, mount)) {
+        let is_same = |spec: &TaskSpec| is_same_program(&service.spec.task, spec, mount);
+        for duplicate in others.filter(|other| !may_share(service, other)) {
+            let is_older = duplicate.meta.created_at < service.meta.created_at;
+            let is_duplicate = is_same(&duplicate.spec.task);
+            let was_duplicate = is_older && duplicate.previous_spec.iter().any(|spec| is_same(&spec.task));
+            if !is_duplicate && !was_duplicate {
+                continue;
+            }
             let Some(volume) = volume_of(state, task, mount) else {
                 continue;
             };
-            let is_older = duplicate.meta.created_at < service.meta.created_at;
-            let reserved = reserved_records(state, duplicate, &volume).filter(|_| is_older);
+            let reserved = reserved_records(state, duplicate, &volume).filter(|_| is_older && is_duplicate);
             let reserved = Vec::from_iter(reserved);
             let mut nodes = BTreeSet::from_iter(reserved.iter().map(|record| &record.node_id));
             let tasks = state.tasks.by(By::Service, &duplicate.id).filter(|other| {
                 let is_due = is_older && should_run(other) && !has_ended(other) && !other.node_id.is_empty();
                 // The node itself waits for a task that is removed.
                 let is_live = local_volumes::is_live(other) && other.desired_state < TaskState::Remove;
-                (is_due || is_live) && local_volumes::writes(state, other, &volume)
+                (is_due || is_live)
+                    && (is_duplicate || is_same(&other.spec))
+                    && local_volumes::writes(state, other, &volume)
             });
             nodes.extend(tasks.map(|other| &other.node_id));
             let is_taken = |record: &&VolumeRecord| record.name == volume && nodes.contains(&record.node_id);
@@ -128,24 +137,24 @@ fn reserved_records<'a>(
     })
 }
 
-/// Whether `other` runs the same program as `service` on this mount of `service`, and the user has not asked
-/// for that.
-fn is_duplicate(service: &Service, other: &Service, mount: &Mount) -> bool {
-    let [ours, theirs] = [service, other].map(|service| &service.spec.task.container);
+/// Whether `theirs` runs the same program as `ours` on this mount of `ours`.
+fn is_same_program(ours: &TaskSpec, theirs: &TaskSpec, mount: &Mount) -> bool {
+    let (ours, theirs) = (&ours.container, &theirs.container);
     let is_same_mount = |theirs: &Mount| {
         !theirs.read_only
             && theirs.source == mount.source
             && theirs.target.trim_end_matches('/') == mount.target.trim_end_matches('/')
             && theirs.volume.subpath == mount.volume.subpath
     };
-    service.id != other.id
-        && repository(&ours.image) == repository(&theirs.image)
+    repository(&ours.image) == repository(&theirs.image)
         && (&ours.command, &ours.args) == (&theirs.command, &theirs.args)
         && BTreeSet::from_iter(&ours.env) == BTreeSet::from_iter(&theirs.env)
         && theirs.mounts.iter().any(is_same_mount)
-        && !is_shared(&service.spec)
-        && !is_shared(&other.spec)
-        && !were_created_together(service, other)
+}
+
+/// Whether the user has asked for both services to write to the same volumes.
+fn may_share(one: &Service, other: &Service) -> bool {
+    one.id == other.id || is_shared(&one.spec) || is_shared(&other.spec) || were_created_together(one, other)
 }
 
 fn were_created_together(one: &Service, other: &Service) -> bool {
