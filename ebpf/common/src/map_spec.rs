@@ -30,14 +30,11 @@ pub enum Capacity {
 pub enum Pinning {
     /// The map is pinned in the directory of its [`crate::LAYOUT`]. Another layout starts with an empty map.
     Pinned,
-    /// Like `Pinned`, but another layout keeps using the map if its key and value sizes are unchanged. Open
-    /// connections depend on such a map.
+    /// Like `Pinned`, but another layout keeps using the map if its key and value sizes are unchanged. The
+    /// map then also keeps its capacity. Open connections depend on such a map.
     Inherited,
     /// The map lives as long as the programs that use it.
     Unpinned,
-    /// During an upgrade, this is the previous layout's map with the given name. Otherwise it is an unpinned
-    /// placeholder.
-    Previous(&'static str),
 }
 
 /// The properties of a map, without the types of its entries.

@@ -53,7 +53,7 @@ macro_rules! with_maps {
                 OWN_ADDRESSES: HashMap<Address, OwnAddressValue>, 4096, own_addresses;
             }
             shared {
-                /// The node's settings that can change while the programs run. See [`Setting`].
+                /// Single numbers that can change while the programs run. See [`Setting`].
                 SETTINGS: Array<u32>, Fixed(Setting::COUNT), Pinned;
                 /// The liveness mark of each node that is dead, runs without its agent (*silent*), or has
                 /// just recovered. The probe thread writes this map.
@@ -90,7 +90,7 @@ macro_rules! with_maps {
                 TASKS: Array<TaskValue>, Fixed(MAX_TASKS), Pinned;
                 /// Established flows. Only user space evicts them. Entries are allocated on demand, because
                 /// most nodes have few flows.
-                FLOWS: HashMap<FlowKey, FlowValue>, Flows, Pinned;
+                FLOWS: HashMap<FlowKey, FlowValue>, Flows, Inherited;
                 /// Routes to flows that are not on the node that their hash selects. User space removes
                 /// expired routes.
                 ROUTES: HashMap<RouteKey, RouteValue>, Routes, Inherited;
@@ -98,13 +98,13 @@ macro_rules! with_maps {
                 /// space recounts periodically.
                 ROUTE_COUNTS: Array<u32>, Fixed(ROUTE_BUCKETS), Pinned;
                 /// Flows that are not established. See [`flow_state::HalfOpen`].
-                HALF_OPEN: LruHashMap<FlowKey, FlowValue>, HalfOpenTcp, Pinned;
-                HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
+                HALF_OPEN: LruHashMap<FlowKey, FlowValue>, HalfOpenTcp, Inherited;
+                HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Inherited;
                 /// The half-open UDP flows that exceed their sender's quota in `HALF_OPEN_UDP`. See
                 /// `UdpQuota` in the programs.
-                UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
-                HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Pinned;
-                FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Lru(8_192), Pinned;
+                UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Inherited;
+                HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Inherited;
+                FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Lru(8_192), Inherited;
                 /// The round-robin counters of the VIPs that local containers have called recently.
                 VIP_COUNTERS: LruHashMap<EndpointKey, u32>, Lru(4096), Unpinned;
                 /// The peers to which a local task has sent first from a published UDP port.
@@ -116,17 +116,6 @@ macro_rules! with_maps {
                 FORWARDED_FLOWS: LruHashMap<u32, u32>, Lru(8_192), Unpinned;
                 /// The value is 1 once a client has reached a published port through IPsec. See `ipsec.rs`.
                 IPSEC_SEEN: Array<u32>, Fixed(1), Inherited;
-                /// The previous layout's tables during an upgrade (see `flows::find`). At other times, these
-                /// maps are empty and unused. `UDP_OVER_QUOTA` is left out, so the programs find its flows
-                /// only after user space has copied them.
-                PREV_FLOWS: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(FLOWS.name());
-                PREV_HALF_OPEN: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(HALF_OPEN.name());
-                PREV_UDP: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(HALF_OPEN_UDP.name());
-                PREV_VIP: HashMap<FlowKey, FlowValue>, Fixed(1), Previous(HALF_OPEN_VIP.name());
-                PREV_FRAGMENTS: HashMap<FragmentKey, FragmentValue>, Fixed(1), Previous(FRAGMENTS.name());
-                /// The switch that activates these programs. During an upgrade it is 0, and the previous
-                /// layout's programs handle the packets. It is 1 once these programs take over.
-                UPGRADE_GATE: Array<u32>, Fixed(1), Pinned;
                 /// The time of each VXLAN stream's last large packet, in ms. See `fast_path`.
                 BULK_STREAMS: Array<u32>, Fixed(BULK_SLOTS), Unpinned;
                 /// The queue of received test datagrams that were sent with another node's source address.
@@ -139,12 +128,9 @@ macro_rules! with_maps {
                 DIRECT_SENDERS: HashMap<u64, DirectSenderValue>, Fixed(1024), Pinned;
                 /// The VNI of each subnet, while direct paths are on.
                 DIRECT_SUBNETS: LpmTrie<AllowedKey, u32>, Fixed(65_536), Pinned;
-                /// The time of the last failed insert into `FLOWS`, in seconds. It signals user space to
-                /// evict flows.
-                FLOW_PRESSURE: Array<u32>, Fixed(1), Pinned;
-                /// The value is 1 until the first mesh flow needs a substitute (SNAT) client port. While it
-                /// is 1, lookups try only the client's real port.
-                NO_PORT_SNAT: Array<u32>, Fixed(1), Pinned;
+                /// The value is 1 once a mesh flow has needed a substitute (SNAT) client port. Until then,
+                /// lookups try only the client's real port. It is inherited with the flows that it describes.
+                PORT_SNAT_SEEN: Array<u32>, Fixed(1), Inherited;
                 /// A flag for each TCP port, then for each UDP port. A port's flag is 1 if a flow to a VIP may
                 /// collide with a flow to a task's address. See `port_collisions.rs`.
                 COLLISION_PORTS: Array<[u8; 256]>, Fixed(512), Inherited;
@@ -162,8 +148,6 @@ macro_rules! with_maps {
                 SAMPLES: RingBuf, Samples, Unpinned;
                 /// The set of the kinds of traffic since user space last emptied it. The value is unused.
                 HISTORY: HashMap<Sample, u32>, Fixed(HISTORY_ENTRIES), Pinned;
-                /// The number of the history's current period, or 0 while the history is off.
-                HISTORY_PERIOD: Array<u32>, Fixed(1), Pinned;
                 /// Each socket's original destinations.
                 ORIGINAL_DST: SkStorage<DialedValue>, Fixed(0), Inherited;
                 /// The outer header fields of the packet that was just decapsulated. The map is pinned
@@ -215,6 +199,8 @@ with_maps!(constants);
 
 #[cfg(test)]
 mod tests {
+    extern crate std;
+
     use super::*;
 
     #[test]
@@ -227,16 +213,35 @@ mod tests {
         }
     }
 
+    /// An upgrade starts with an empty map if its name or its sizes have changed, and that ends open
+    /// connections. So a change of this list needs code that converts the entries.
     #[test]
-    fn a_previous_table_has_the_entries_of_its_pinned_original() {
-        let pairs = ALL.iter().filter_map(|map| match map.pinning {
-            Previous(name) => Some((map, ALL.iter().find(|original| original.name == name).unwrap())),
-            _ => None,
-        });
-        assert_ne!(pairs.clone().count(), 0);
-        for (map, original) in pairs {
-            assert!(original.is_pinned(), "{}", original.name);
-            assert_eq!(map.entry_size, original.entry_size, "{}", map.name);
-        }
+    fn inherited_maps_keep_their_names_and_sizes() {
+        let inherited = ALL.iter().filter(|map| map.pinning == Inherited);
+        let inherited = inherited.map(|map| (map.name, map.entry_size));
+        let expected = [
+            ("WITHDRAWN_PORTS", (20, 4)),
+            ("RESOLVED", (24, 136)),
+            ("POLICY_GENERATION", (4, 4)),
+            ("MULTICAST_QUERIES", (24, 8)),
+            ("FLOWS", (44, 56)),
+            ("ROUTES", (40, 12)),
+            ("HALF_OPEN", (44, 56)),
+            ("HALF_OPEN_UDP", (44, 56)),
+            ("UDP_OVER_QUOTA", (44, 56)),
+            ("HALF_OPEN_VIP", (44, 56)),
+            ("FRAGMENTS", (40, 4)),
+            ("PORT_CLAIMS", (20, 28)),
+            ("UDP_CLIENTS", (4, 8)),
+            ("IPSEC_SEEN", (4, 4)),
+            ("PORT_SNAT_SEEN", (4, 4)),
+            ("COLLISION_PORTS", (4, 256)),
+            ("ORIGINAL_DST", (4, 100)),
+        ];
+        assert!(
+            inherited.clone().eq(expected),
+            "{:?}",
+            inherited.collect::<std::vec::Vec<_>>()
+        );
     }
 }

@@ -75,7 +75,8 @@ pub struct Config {
     pub data_port_be: u16,
 }
 
-/// The slots of `SETTINGS`. They share a map, because a program may use only 64 maps.
+/// The slots of `SETTINGS`. They share a map, because a program may use only 64 maps. Each slot has one
+/// writer, which writes no other slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Setting {
@@ -85,10 +86,18 @@ pub enum Setting {
     MetricsPort,
     /// 1 if the node may use direct paths.
     DirectPaths,
+    /// 1 once these programs handle packets. During an upgrade it is 0, and the previous layout's programs
+    /// handle them.
+    UpgradeGate,
+    /// The number of the flow history's current period, or 0 while the history is off.
+    HistoryPeriod,
+    /// The time of the last failed insert into `FLOWS`, in seconds of CLOCK_MONOTONIC. The programs write it,
+    /// and user space then evicts flows.
+    FlowPressure,
 }
 
 impl Setting {
-    pub const COUNT: u32 = 3;
+    pub const COUNT: u32 = 6;
 }
 
 /// The value of `INTERFACES`, which describes a container's interface. The key is the ifindex, with

@@ -38,7 +38,6 @@ use std::sync::Arc;
 
 use aya::Ebpf;
 use skep_common::{FileError, chain};
-use skep_ebpf_common::maps::FLOWS;
 use skep_ebpf_common::{COUNTER_SLOTS, Config, DROP_SLOTS, DropReason, LAYOUT};
 
 use crate::core::contents_cache::ContentsCache;
@@ -172,16 +171,12 @@ impl Datapath {
         bpffs::prepare(&pins)?;
         let older = bpffs::siblings(&pins)?;
         let previous = PreviousLayout::find(&older)?;
-        let is_new = previous.is_none() && !pins.join(FLOWS.name()).exists();
         let constants = constants(&config)?;
         maps::check(&pins)?;
         maps::share(&older, &pins)?;
-        let source = source(build, &pins, config.max_flows, previous.as_ref());
+        let source = source(build, &pins, config.max_flows, previous.is_some());
         let mut object = program_loader::load(&source, &constants).inspect_err(|_| discard(&pins))?;
-        let mut maps = Maps::open(&mut object)?;
-        if is_new {
-            maps.begin_without_flows()?;
-        }
+        let maps = Maps::open(&mut object)?;
         let mut datapath = Self {
             config,
             pins,
@@ -421,18 +416,12 @@ fn constants(config: &DatapathConfig) -> Result<Config, DatapathError> {
     })
 }
 
-fn source<'a>(
-    build: Build,
-    pins: &'a Path,
-    max_flows: u32,
-    previous: Option<&'a PreviousLayout>,
-) -> Source<'a> {
+fn source(build: Build, pins: &Path, max_flows: u32, gated: bool) -> Source<'_> {
     Source {
         object: build.object,
         pins,
         max_flows,
-        gated: previous.is_some(),
-        previous_flows: previous.and_then(PreviousLayout::flows),
+        gated,
     }
 }
 

@@ -16,7 +16,7 @@ const SLOW: &[&str] = &[
     "test(/partial_faults::(elections_back_off|a_leader_that_most|slow_disks)/)",
     // Many ports, connections or restarts. The gate has smaller tests of the same programs.
     "binary(ebpf) & test(/ten_thousand_ports|one_that_the_task_closed|its_task_stay_distinct/)",
-    "binary(ebpf) & test(/loses_no_packet|idle_flows_migrate/) - test(upgrade_loses_no_packet_with_clsact)",
+    "binary(ebpf) & test(/loses_no_packet|idle_flows_survive/) - test(upgrade_loses_no_packet_with_clsact)",
     "binary(ebpf) & test(/scaling_while_entry_node_changes|opened_while_tables_differ/)",
     // Variants that mostly wait. The gate has other tests of certificates, backups and standbys.
     "binary(acme) & test(/waits_for_all_name_servers|new_leader_resumes|failing_domain/)",

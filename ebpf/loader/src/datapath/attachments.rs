@@ -3,22 +3,21 @@
 //! system calls.
 //!
 //! Programs with the same layout share their maps and are replaced one by one. Programs with a different
-//! layout have their own maps. All interfaces must then switch at once, because a flow's packets and replies
-//! may arrive on different interfaces. The new programs are therefore attached in front of the old ones. At
-//! first a closed *gate* makes them pass every packet on to the old programs. The gate opens when the new
-//! tables are complete. An active flow moves to the new tables with its next packet, and idle flows are
-//! copied. Finally, the old programs and their maps are removed.
+//! layout share only the inherited maps, such as the flow tables. All interfaces must then switch at once,
+//! because a flow's packets and replies may arrive on different interfaces. The new programs are therefore
+//! attached in front of the old ones. At first a closed *gate* makes them pass every packet on to the old
+//! programs. The gate opens when the new tables are complete. Finally, the old programs and their pins are
+//! removed.
 
 use std::collections::BTreeSet;
 
 use skep_common::chain;
 
-use super::previous_layout::PreviousLayout;
 use super::{Datapath, DatapathError, source};
 use crate::core::uplink_map::uplinks;
+use crate::io::attach;
 use crate::io::attach_point::AttachPoint;
 use crate::io::program_loader::{self, Program};
-use crate::io::{attach, flows};
 use crate::tables::{SyncReport, Tables};
 
 impl Datapath {
@@ -143,16 +142,9 @@ impl Datapath {
         Ok(())
     }
 
-    /// Copies the flows of the previous layout, then removes the programs and maps of all other layouts. The
-    /// next sync retries after a failure.
+    /// Removes the programs and pins of all other layouts. The next sync retries after a failure.
     pub(super) fn remove_other_layouts(&mut self) {
         if self.older.is_empty() {
-            return;
-        }
-        if let Some(previous) = &self.previous
-            && let Err(error) = self.migrate_flows(previous)
-        {
-            tracing::warn!(error = %chain(&error), "flows of another layout are not copied; their tables stay");
             return;
         }
         self.older.retain(|pins| {
@@ -174,34 +166,14 @@ impl Datapath {
         match self.reload() {
             Ok(()) => self.needs_reload = false,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "programs keep running with a needless lookup in the old, empty flow tables");
+                tracing::warn!(error = %chain(&error), "the programs keep checking the gate of a finished upgrade");
             }
         }
     }
 
-    fn migrate_flows(&self, previous: &PreviousLayout) -> Result<(), DatapathError> {
-        let layout = previous.layout;
-        let Some(pins) = previous.flows() else {
-            tracing::warn!(
-                layout,
-                "flows of this layout are not known to this version: they end"
-            );
-            return Ok(());
-        };
-        let tables = self.flow_tables()?;
-        let taken = flows::copy_from_layout(pins, &tables.established, &tables.half_open)?;
-        tracing::info!(layout, ?taken, "flows of another layout taken over");
-        Ok(())
-    }
-
     /// Reloads the programs without the upgrade logic, and attaches them with the requested hook.
     fn reload(&mut self) -> Result<(), DatapathError> {
-        let source = source(
-            self.build,
-            &self.pins,
-            self.config.max_flows,
-            self.previous.as_ref(),
-        );
+        let source = source(self.build, &self.pins, self.config.max_flows, false);
         // Keep the current object until the new one is complete, because interfaces are attached from it.
         let mut object = program_loader::load(&source, &self.constants)?;
         if self.has_ipv6 {

@@ -1,7 +1,7 @@
 //! Reads the kinds of traffic that the programs record for `skep flows --since`. See
 //! `ebpf/programs/src/flow_history.rs`.
 
-use skep_ebpf_common::{Sample, maps};
+use skep_ebpf_common::{Sample, Setting, maps};
 
 use super::flow_sampling::{FlowSample, decode};
 use super::{Datapath, DatapathError};
@@ -12,7 +12,7 @@ use crate::io::typed_map::ArrayMap;
 /// agent runs.
 pub struct TrafficKinds {
     kinds: RawMap<Sample, u32>,
-    period: ArrayMap<u32>,
+    settings: ArrayMap<u32>,
 }
 
 impl std::fmt::Debug for TrafficKinds {
@@ -27,7 +27,7 @@ impl TrafficKinds {
     /// # Errors
     /// When the map cannot be read or written.
     pub fn begin_period(&mut self) -> Result<(), DatapathError> {
-        Ok(self.period.increment()?)
+        Ok(self.settings.increment(Setting::HistoryPeriod as u32)?)
     }
 
     /// Stops the recording, and discards the recorded kinds.
@@ -35,7 +35,7 @@ impl TrafficKinds {
     /// # Errors
     /// When the maps cannot be read or written.
     pub fn turn_off(&mut self) -> Result<(), DatapathError> {
-        self.period.write(0, &[0])?;
+        self.settings.write(Setting::HistoryPeriod as u32, &[0])?;
         self.take().map(drop)
     }
 
@@ -61,7 +61,7 @@ impl Datapath {
     pub fn traffic_kinds(&self) -> Result<TrafficKinds, DatapathError> {
         Ok(TrafficKinds {
             kinds: RawMap::open(&self.pins, maps::HISTORY)?,
-            period: ArrayMap::open_pinned_array(&self.pins, maps::HISTORY_PERIOD)?,
+            settings: ArrayMap::open_pinned_array(&self.pins, maps::SETTINGS)?,
         })
     }
 }

@@ -121,7 +121,7 @@ impl Watch {
     /// # Errors
     /// When the next sampling window cannot be started. The programs then report fewer packets.
     pub fn read(&mut self, mut each: impl FnMut(FlowSample)) -> Result<(), DatapathError> {
-        self.window.increment()?;
+        self.window.increment(0)?;
         while let Some(record) = self.samples.next() {
             each(decode(&from_bytes(&record)));
         }

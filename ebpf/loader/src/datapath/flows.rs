@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use skep_ebpf_common::flow_state::{TCP, is_open, lifetime_s};
-use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue, maps};
+use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue, Setting, maps};
 
 use super::{Datapath, DatapathError};
 use crate::core::flow_eviction::{self, Candidate};
@@ -22,8 +22,7 @@ use crate::tables::{FlowReport, FlowUsage, TableUsage};
 pub struct FlowTables {
     pub(super) established: FlowTable,
     pub(super) half_open: HalfOpenTables,
-    /// When an insert into `established` last failed, in seconds of CLOCK_MONOTONIC. 0 if none has failed.
-    pressure: RawMap<u32, u32>,
+    settings: RawMap<u32, u32>,
 }
 
 impl FlowTables {
@@ -53,7 +52,7 @@ impl FlowTables {
     /// When the map cannot be read.
     pub fn is_under_pressure(&self, now: Duration) -> Result<bool, DatapathError> {
         const RECENT_S: u64 = 2;
-        let last_s = u64::from(self.pressure.get(&0)?.unwrap_or(0));
+        let last_s = u64::from(self.settings.get(&(Setting::FlowPressure as u32))?.unwrap_or(0));
         Ok(last_s != 0 && now.as_secs() <= last_s + RECENT_S)
     }
 
@@ -173,7 +172,7 @@ impl Datapath {
         Ok(FlowTables {
             established: FlowTable::open(&self.pins, maps::FLOWS)?,
             half_open: HalfOpenTables::open(&self.pins)?,
-            pressure: RawMap::open(&self.pins, maps::FLOW_PRESSURE)?,
+            settings: RawMap::open(&self.pins, maps::SETTINGS)?,
         })
     }
 

@@ -42,9 +42,14 @@ pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     for map in maps::ALL.iter().filter(|map| map.pinning == Pinning::Inherited) {
         let target = pins.join(map.name);
         let paths = older.iter().map(|pins| pins.join(map.name));
-        for path in paths.filter(|path| path.exists()) {
-            if entry_size(map, &path)? == map.entry_size && !target.exists() {
+        for path in paths.filter(|path| path.exists() && !target.exists()) {
+            if entry_size(map, &path)? == map.entry_size {
                 fs::hard_link(&path, &target).map_err(|source| MapsError::Share { path, source })?;
+            } else {
+                tracing::warn!(
+                    map = map.name,
+                    "the entries of another layout differ, and are lost"
+                );
             }
         }
     }
@@ -108,8 +113,6 @@ pub struct Maps {
     policy_generation: ArrayMap<u32>,
     pub denied: NetworkSet,
     pub deny_exempt: NetworkSet,
-    gate: ArrayMap<u32>,
-    own_ports: ArrayMap<u32>,
     pub rows: ArrayMap<Row>,
     pub tasks: ArrayMap<TaskValue>,
     /// The numbers of dropped packets, indexed by reason.
@@ -133,8 +136,6 @@ impl Maps {
             policy_generation: TypedMap::open(object, maps::POLICY_GENERATION)?,
             denied: NetworkSet::open(object, maps::DENIED)?,
             deny_exempt: NetworkSet::open(object, maps::DENY_EXEMPT)?,
-            gate: TypedMap::open(object, maps::UPGRADE_GATE)?,
-            own_ports: TypedMap::open(object, maps::NO_PORT_SNAT)?,
             rows: TypedMap::open(object, maps::ROWS)?,
             tasks: TypedMap::open(object, maps::TASKS)?,
             drops: TypedMap::open(object, maps::DROPS)?,
@@ -177,7 +178,7 @@ impl Maps {
 
     /// Makes the programs evaluate network policy again for all open connections.
     pub fn advance_policy_generation(&mut self) -> Result<(), MapsError> {
-        self.policy_generation.increment()
+        self.policy_generation.increment(0)
     }
 
     /// Reads a published port's task list, including the records of tasks that were removed.
@@ -186,14 +187,8 @@ impl Maps {
         slots.map(|slot| self.tasks.get(slot)).collect()
     }
 
-    /// Records that no flow uses a substitute (SNAT) client port. Call it only while the flow tables are
-    /// empty.
-    pub fn begin_without_flows(&mut self) -> Result<(), MapsError> {
-        self.own_ports.write(0, &[1])
-    }
-
     /// Activates this layout's programs. Until then, they pass packets on to the previous layout's programs.
     pub fn open_gate(&mut self) -> Result<(), MapsError> {
-        self.gate.write(0, &[1])
+        self.settings.write(Setting::UpgradeGate as u32, &[1])
     }
 }

@@ -11,7 +11,6 @@ use aya::pin::PinError;
 use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_common::{FileError, chain};
-use skep_ebpf_common::map_spec::Pinning;
 use skep_ebpf_common::{CONTAINER_V6, Config, HOST_V6, OVERLAY, OVERLAY_V6, UPLINK_V6, maps};
 
 use crate::core::btf_fallback::without_global_contexts;
@@ -114,8 +113,6 @@ pub struct Source<'a> {
     /// Whether this is an upgrade in which the previous layout's programs handle all packets until the new
     /// maps are filled.
     pub gated: bool,
-    /// The pin directory of another layout, whose flows the programs also look up.
-    pub previous_flows: Option<&'a Path>,
 }
 
 /// Loads all programs except the IPv6 and socket programs. The socket programs are loaded separately, so that
@@ -123,15 +120,11 @@ pub struct Source<'a> {
 pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     check_programs()?;
     let gated = u32::from(source.gated);
-    let migrating = u32::from(source.previous_flows.is_some());
     let cookie = netns_cookie::cookie()?;
     let half_open = half_open_flows(source.max_flows);
     // `settings` is part of the program cache's key. It must cover everything that is set on the loader
     // below, except the number of CPUs, which only sizes new maps.
-    let settings = format!(
-        "{:?}",
-        (config, cookie, source.max_flows, gated, source.previous_flows)
-    );
+    let settings = format!("{:?}", (config, cookie, source.max_flows, gated));
     let bytes = for_this_kernel(source.object)?;
     let shared_maps = program_cache::begin(source.pins, source.object, &settings)?;
     let mut loader = EbpfLoader::new();
@@ -143,7 +136,6 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .override_global("HALF_OPEN_FLOWS", &half_open, true)
         .override_global("ROUTE_QUOTA", &source.max_flows, true)
         .override_global("GATED", &gated, true)
-        .override_global("MIGRATING", &migrating, true)
         .override_global("NODE", &config.node, true)
         .override_global("VXLAN_IFINDEX", &config.vxlan_ifindex, true)
         .override_global("TUNNEL_IFINDEX", &config.tunnel_ifindex, true)
@@ -173,13 +165,8 @@ fn configure_maps(loader: &mut EbpfLoader<'_>, source: &Source<'_>) {
     let processors = aya::util::online_cpus().map_or(1, |cpus| cpus.len());
     for map in maps::ALL {
         loader.map_max_entries(map.name, max_entries(map.capacity, source.max_flows, processors));
-        let pin = match map.pinning {
-            Pinning::Pinned | Pinning::Inherited => Some(source.pins.join(map.name)),
-            Pinning::Previous(name) => source.previous_flows.map(|pins| pins.join(name)),
-            Pinning::Unpinned => None,
-        };
-        if let Some(pin) = pin {
-            loader.map_pin_path(map.name, pin);
+        if map.is_pinned() {
+            loader.map_pin_path(map.name, source.pins.join(map.name));
         }
     }
 }

@@ -198,10 +198,10 @@ impl<V: Pod> ArrayMap<V> {
 }
 
 impl ArrayMap<u32> {
-    /// Adds 1 to the first slot, wrapping around on overflow.
-    pub fn increment(&mut self) -> Result<(), MapsError> {
-        let next = self.get(0)?.wrapping_add(1);
-        self.write(0, &[next])
+    /// Adds 1 to a slot, wrapping around on overflow.
+    pub fn increment(&mut self, index: u32) -> Result<(), MapsError> {
+        let next = self.get(index)?.wrapping_add(1);
+        self.write(index, &[next])
     }
 }
 

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::thread::sleep;
 use std::time::Duration;
 
+use skep_ebpf_common::LAYOUT;
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node, node_address};
@@ -161,13 +162,13 @@ fn a_restart_loses_no_packet_with_clsact() {
 
 fn upgrade(hook: Hook) {
     let mut lab = lab(hook);
-    compare("upgraded to another layout", &mut lab, |lab| {
-        kill_all(lab);
-        sleep(STEP_DELAY);
-        for node in &mut lab.nodes {
-            node.build.layout += 1;
+    compare("upgraded to another layout twice", &mut lab, |lab| {
+        for _ in 0..2 {
+            kill_all(lab);
+            sleep(STEP_DELAY);
+            lab.nodes.iter_mut().for_each(|node| node.build.layout += 1);
+            start_all(lab);
         }
-        start_all(lab);
     });
 }
 
@@ -236,29 +237,20 @@ fn established(lab: &mut Lab) -> u64 {
 }
 
 #[test]
-fn idle_flows_migrate_unless_layout_is_unknown() {
+fn idle_flows_survive_two_upgrades_and_a_downgrade() {
     for hook in BTreeSet::from([kernel_hook(), Hook::Clsact]) {
         let mut lab = lab(hook);
         let mut streams = idle_connections(&lab);
         let before = established(&mut lab);
         assert_eq!(before, streams.len() as u64);
-        kill_all(&mut lab);
-        for node in &mut lab.nodes {
-            node.build.layout += 1;
+        for layout in [LAYOUT + 1, LAYOUT + 2, LAYOUT] {
+            kill_all(&mut lab);
+            lab.nodes.iter_mut().for_each(|node| node.build.layout = layout);
+            start_all(&mut lab);
+            assert_eq!(established(&mut lab), before, "layout {layout}");
         }
-        start_all(&mut lab);
-        assert_eq!(established(&mut lab), before, "copied without a packet of theirs");
         for stream in &mut streams {
             assert_eq!(exchange(stream).expect("still open"), "said\n");
-        }
-        // A downgrade: this build cannot read the flows of a later build.
-        kill_all(&mut lab);
-        lab.nodes.iter_mut().for_each(|node| node.build.layout -= 1);
-        start_all(&mut lab);
-        assert_eq!(established(&mut lab), 0);
-        for stream in &mut streams {
-            let error = exchange(stream).expect_err("an unexpected response");
-            assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
         }
         assert_eq!(idle_connections(&lab).len(), streams.len(), "new ones open");
     }

@@ -9,15 +9,14 @@ use skep_ebpf_common::flow_state::{
 };
 use skep_ebpf_common::{
     FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, PublishedValue, SEEN,
-    SUSTAINED,
+    SUSTAINED, Setting,
 };
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
 use crate::family::Family;
 use crate::flood_protection;
 use crate::maps::{
-    FLOW_PRESSURE, FLOWS, FRAGMENTS, HALF_OPEN, HALF_OPEN_UDP, HALF_OPEN_VIP, NO_PORT_SNAT, PREV_FLOWS,
-    PREV_FRAGMENTS, PREV_HALF_OPEN, PREV_UDP, PREV_VIP, UDP_OVER_QUOTA, migrating,
+    FLOWS, FRAGMENTS, HALF_OPEN, HALF_OPEN_UDP, HALF_OPEN_VIP, PORT_SNAT_SEEN, SETTINGS, UDP_OVER_QUOTA,
 };
 use crate::scratch::{NetworkScratch, PacketScratch};
 
@@ -119,15 +118,6 @@ fn set_key<A: Family>(
 /// Looks up a flow. The caller passes `kind` as a constant, so that the verifier explores fewer paths.
 #[inline(always)]
 pub fn find(key: &FlowKey, kind: u8) -> Option<Found> {
-    let found = lookup(key, kind);
-    if found.is_some() || migrating() == 0 || adopt(key) == 0 {
-        return found;
-    }
-    lookup(key, kind)
-}
-
-#[inline(always)]
-fn lookup(key: &FlowKey, kind: u8) -> Option<Found> {
     let (pointer, half_open) = match FLOWS.get_ptr_mut(key) {
         Some(pointer) => (pointer, false),
         None => match half_open(kind, key.protocol).get_ptr_mut(key) {
@@ -160,41 +150,11 @@ fn has_quota(kind: u8, protocol: u8) -> bool {
     HalfOpen::of(kind, protocol) == HalfOpen::Datagrams
 }
 
-/// Copies a flow from the previous layout's tables during an upgrade, so that the flow works even before user
-/// space has migrated it. Returns 0 if there is no such flow.
-#[inline(never)]
-fn adopt(key: &FlowKey) -> u32 {
-    let (pointer, was_established) = match PREV_FLOWS.get_ptr(key) {
-        Some(pointer) => (pointer, true),
-        None => {
-            let before = match HalfOpen::of(key.kind, key.protocol) {
-                HalfOpen::Connections => &PREV_HALF_OPEN,
-                HalfOpen::Datagrams => &PREV_UDP,
-                HalfOpen::Vip => &PREV_VIP,
-            };
-            match before.get_ptr(key) {
-                Some(pointer) => (pointer, false),
-                None => return 0,
-            }
-        }
-    };
-    // SAFETY: as in `lookup`. The insert copies the value.
-    let value = unsafe { &*pointer };
-    let kept = was_established && is_open(value) && FLOWS.insert(key, value, u64::from(BPF_NOEXIST)).is_ok();
-    if !kept {
-        // The insert fails if another CPU has just inserted the flow, or if the table is full. Both errors
-        // can be ignored, because the caller, `find`, looks the flow up again.
-        let table = half_open(key.kind, key.protocol);
-        table.insert(key, value, u64::from(BPF_NOEXIST)).unwrap_or(());
-    }
-    1
-}
-
-/// Returns 1 if no mesh flow uses a substitute (SNAT) client port. Returns 0 during an upgrade, because the
-/// old flows may use such ports. This is a separate function, because the caller's stack is full.
+/// Returns 1 if no mesh flow uses a substitute (SNAT) client port. This is a separate function, because the
+/// caller's stack is full.
 #[inline(never)]
 pub fn have_own_ports() -> u32 {
-    u32::from(migrating() == 0 && NO_PORT_SNAT.get(0).is_some_and(|value| *value != 0))
+    u32::from(PORT_SNAT_SEEN.get(0).is_some_and(|seen| *seen == 0))
 }
 
 /// Inserts `packet.value` as a new flow under `packet.key`. May overwrite a closed flow. Returns `false` if
@@ -208,13 +168,13 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
     packet.value.sequence = 0;
     if kind == FLOW_MESH
         && packet.value.client_port_be != 0
-        && let Some(own_ports) = NO_PORT_SNAT.get_ptr_mut(0)
+        && let Some(seen) = PORT_SNAT_SEEN.get_ptr_mut(0)
     {
         // SAFETY: one number that any CPU may write.
-        let own_ports = unsafe { &mut *own_ports };
+        let seen = unsafe { &mut *seen };
         // Write only a change, because all CPUs read this entry.
-        if *own_ports != 0 {
-            *own_ports = 0;
+        if *seen == 0 {
+            *seen = 1;
         }
     }
     if FLOWS.get_ptr_mut(&packet.key).is_some() && FLOWS.remove(&packet.key).is_err() {
@@ -334,8 +294,9 @@ fn move_to_table<A: Family>(packet: &PacketScratch<A>, flow: &FlowValue, is_half
 
 #[inline(always)]
 fn record_pressure(now_s: u32) {
+    let slot = SETTINGS.get_ptr_mut(Setting::FlowPressure as u32);
     // SAFETY: one number that any CPU may write.
-    if let Some(seen_s) = FLOW_PRESSURE.get_ptr_mut(0).map(|seen_s| unsafe { &mut *seen_s })
+    if let Some(seen_s) = slot.map(|seen_s| unsafe { &mut *seen_s })
         && *seen_s != now_s
     {
         *seen_s = now_s;
@@ -388,12 +349,8 @@ pub fn fragment_ports<A: Family>(packet: &mut PacketScratch<A>, network: &Networ
     set_fragment_key(packet, network.vni);
     let headers = &packet.headers;
     if headers.form == FORM_LATER_FRAGMENT {
-        // SAFETY, here and below: two plain numbers.
-        let mut ports = unsafe { FRAGMENTS.get(&packet.fragment) };
-        if ports.is_none() && migrating() != 0 {
-            ports = unsafe { PREV_FRAGMENTS.get(&packet.fragment) };
-        }
-        let Some(ports) = ports else {
+        // SAFETY: two plain numbers.
+        let Some(ports) = (unsafe { FRAGMENTS.get(&packet.fragment) }) else {
             return false;
         };
         packet.headers.tuple.source_port_be = ports.source_port_be;

@@ -7,13 +7,13 @@
 
 use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::hash::{mix, scale};
-use skep_ebpf_common::{HISTORY_INTERFACE_SLOTS, HISTORY_SERVICE_SLOTS, HISTORY_TOTAL_SLOT};
+use skep_ebpf_common::{HISTORY_INTERFACE_SLOTS, HISTORY_SERVICE_SLOTS, HISTORY_TOTAL_SLOT, Setting};
 use skep_ebpf_programs::flow_history::{describe_received, describe_sent, drop_reason};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{HISTORY, HISTORY_PERIOD, HISTORY_QUOTAS};
+use crate::maps::{HISTORY, HISTORY_QUOTAS, setting};
 use crate::scratch::{FROM_OUTSIDE, Scratch};
 
 /// Records the packet if it was selected. Returns `verdict`, so that the caller needs no stack to keep it.
@@ -32,7 +32,7 @@ global! {
 #[inline(always)]
 fn record_if_new<A: Family>(scratch: &mut Scratch<A>, verdict: Verdict) -> Verdict {
     scratch.history.is_selected = 0;
-    let period = HISTORY_PERIOD.get(0).copied().unwrap_or(0);
+    let period = setting(Setting::HistoryPeriod);
     if period != 0
         && describe(scratch, verdict)
         && scratch.history.recent.insert(period, &scratch.history.kind)

@@ -63,7 +63,9 @@ mod vip;
 use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, HOST_V6, OVERLAY_V6, UPLINK_SECONDARY, UPLINK_V6};
+use skep_ebpf_common::{
+    Address, CONTAINER_V6, DropReason, HOST_V6, OVERLAY_V6, Setting, UPLINK_SECONDARY, UPLINK_V6,
+};
 use skep_ebpf_programs::verdict::Verdict;
 
 use family::Family;
@@ -111,10 +113,10 @@ fn enter(
     run(context, program)
 }
 
-/// Whether these programs handle packets. During an upgrade, they wait until user space sets `UPGRADE_GATE`.
+/// Whether these programs handle packets. During an upgrade, they wait until user space opens the gate.
 #[inline(always)]
 fn is_active() -> bool {
-    maps::gated() == 0 || maps::UPGRADE_GATE.get(0).is_some_and(|open| *open != 0)
+    maps::gated() == 0 || maps::setting(Setting::UpgradeGate) != 0
 }
 
 /// Handles packets that a container sends. Runs on ingress of the host side of its veth pair.

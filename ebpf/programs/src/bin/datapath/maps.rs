@@ -28,9 +28,10 @@ macro_rules! statics {
         #[map]
         pub static $name: $type = RingBuf::with_byte_size(max_entries($spec), 0);
     };
+    // Hash maps allocate their entries on demand, because most stay far below their capacity.
     (@one $name:ident, HashMap, $type:ty, $spec:expr) => {
         #[map]
-        pub static $name: $type = HashMap::with_max_entries(max_entries($spec), hash_map_flags($spec));
+        pub static $name: $type = HashMap::with_max_entries(max_entries($spec), BPF_F_NO_PREALLOC);
     };
     (@one $name:ident, $kind:ident, $type:ty, $spec:expr) => {
         #[map]
@@ -44,15 +45,6 @@ const fn max_entries(spec: &MapSpec) -> u32 {
     match spec.capacity {
         Capacity::Fixed(entries) | Capacity::Lru(entries) => entries,
         _ => 1,
-    }
-}
-
-/// Hash maps allocate their entries on demand, because most stay far below their capacity. A placeholder
-/// with one entry would save nothing.
-const fn hash_map_flags(spec: &MapSpec) -> u32 {
-    match spec.capacity {
-        Capacity::Fixed(1) => 0,
-        _ => BPF_F_NO_PREALLOC,
     }
 }
 
@@ -78,11 +70,8 @@ static CONTROL_PORT_BE: Global<u16> = Global::new(0);
 static PROBE_PORT_BE: Global<u16> = Global::new(0);
 #[unsafe(no_mangle)]
 static DATA_PORT_BE: Global<u16> = Global::new(0);
-/// 1 while flows are migrated from another layout.
-#[unsafe(no_mangle)]
-static MIGRATING: Global<u32> = Global::new(0);
 /// 1 during an upgrade, when the previous layout's programs are attached after these programs. The old
-/// programs handle the packets until `UPGRADE_GATE` is set to 1.
+/// programs handle the packets until [`Setting::UpgradeGate`] is 1.
 #[unsafe(no_mangle)]
 static GATED: Global<u32> = Global::new(0);
 /// The min size of `HALF_OPEN`.
@@ -114,7 +103,6 @@ constant!(mesh_address_be, MESH_ADDRESS_BE, u32);
 constant!(control_port_be, CONTROL_PORT_BE, u16);
 constant!(probe_port_be, PROBE_PORT_BE, u16);
 constant!(data_port_be, DATA_PORT_BE, u16);
-constant!(migrating, MIGRATING, u32);
 constant!(gated, GATED, u32);
 constant!(half_open_flows, HALF_OPEN_FLOWS, u32);
 constant!(route_quota, ROUTE_QUOTA, u32);
