@@ -62,13 +62,14 @@ pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
 #[inline(always)]
 fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     let opens = scratch.packet.headers.opens();
-    let tuple = scratch.packet.headers.tuple;
     scratch.selection.checked_port = NO_PORT;
     let mut closed_port = NO_PORT;
     for number in 0..SNAT_PORTS + 1 {
         if scratch.selection.checked_port != NO_PORT && flows::have_own_ports() != 0 {
             return false;
         }
+        // A copy of the tuple would take too much stack.
+        let tuple = &scratch.packet.headers.tuple;
         let port_be = if number == 0 {
             tuple.source_port_be
         } else {
@@ -92,6 +93,7 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
             }
             continue;
         };
+        let tuple = &scratch.packet.headers.tuple;
         let own_port_be = flows::client_port(found.value, port_be);
         let is_same_flow = A::of(&found.value.dialed) == tuple.destination_be
             && found.value.dialed_port_be == tuple.destination_port_be

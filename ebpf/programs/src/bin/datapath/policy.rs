@@ -407,17 +407,18 @@ global! {
 
 #[inline(always)]
 fn count_violation<A: Family>(scratch: &mut Scratch<A>, decision: Decision) -> u32 {
-    let key = ViolationKey {
+    scratch.policy.violation = ViolationKey {
         client: scratch.policy.client.service,
         server: scratch.policy.server.service,
         reason: decision.reason_number(),
         is_audited: u32::from(decision.is_audited()),
     };
+    let key = &scratch.policy.violation;
     match VIOLATIONS.get_ptr_mut(key) {
         // SAFETY: one number. Concurrent updates may lose a count.
         Some(packets) => unsafe { *packets += 1 },
         // The insert fails only if another CPU has just inserted the key.
-        None => VIOLATIONS.insert(&key, &1, u64::from(BPF_NOEXIST)).unwrap_or(()),
+        None => VIOLATIONS.insert(key, &1, u64::from(BPF_NOEXIST)).unwrap_or(()),
     }
     0
 }

@@ -13,7 +13,7 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{OWN_ADDRESSES, RESTRICTED_PORTS};
 use crate::policy::{self, reject, report};
-use crate::scratch::{NetworkScratch, Path, Scratch, SenderScratch};
+use crate::scratch::{NetworkScratch, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::{confined_ports, policy_rules};
 
@@ -25,14 +25,12 @@ global! {
 
 #[inline(always)]
 fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    let source_be = scratch.packet.headers.source_be;
-    let destination_be = scratch.packet.headers.destination_be;
-    scratch.policy.path = Path {
-        source_be,
-        destination_be,
-        sender_be: source_be,
-        receiver_be: A::default(),
-    };
+    // Write the fields one by one, because copies of the addresses would take too much stack.
+    let (path, headers) = (&mut scratch.policy.path, &scratch.packet.headers);
+    path.source_be = headers.source_be;
+    path.sender_be = headers.source_be;
+    path.destination_be = headers.destination_be;
+    path.receiver_be = A::default();
     let closed_to = port_restriction(&scratch.sender, &scratch.network, &scratch.packet.headers);
     if closed_to != 0 {
         policy_rules::load_workloads(scratch, 0);
@@ -54,7 +52,7 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
         }
     }
     if scratch.sender.policy & POLICY_CONFINED != 0
-        && policy_rules::is_swarm_address(&scratch.network, &destination_be.address())
+        && policy_rules::is_swarm_address(&scratch.network, &scratch.packet.headers.destination_be.address())
     {
         // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
         skb.set_mark(CONFINED_MARK);

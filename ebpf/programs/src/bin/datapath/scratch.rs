@@ -10,7 +10,7 @@ use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
     Announcement, DirectPathValue, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row,
-    RuleKey, Sample, Workload,
+    RuleKey, Sample, ViolationKey, Workload,
 };
 use skep_ebpf_programs::flood_detection::LocalHandshakes;
 use skep_ebpf_programs::flow_history::RecentKinds;
@@ -191,6 +191,7 @@ pub struct PolicyScratch<A> {
     pub client: Workload,
     pub server: Workload,
     pub rule: RuleKey,
+    pub violation: ViolationKey,
     /// The identity of the DNS pattern that allows the connection, or 0.
     pub pattern: u64,
     /// The key of `RESOLVED` and `EGRESS_NETWORKS`: the client's service and the destination address.

@@ -1,4 +1,4 @@
-//! Tests that the eBPF programs do not need more stack than older kernels allow.
+//! Tests that the eBPF programs stay well below the verifier's limits, so that an urgent fix still loads.
 //!
 //! Kernels before 6.8 round each frame up to 32 bytes, newer ones to 16 (check_max_stack_depth in
 //! kernel/bpf/verifier.c). So an older kernel may refuse a program that a newer one loads.
@@ -7,7 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use object::{Object, ObjectSection, ObjectSymbol, RelocationTarget, SectionKind, SymbolKind};
 
-const LIMIT: u32 = 512;
+/// The kernel's limits: `MAX_BPF_STACK`, `MAX_USED_MAPS` and `MAX_CALL_FRAMES`.
+const STACK_LIMIT: u32 = 512;
+const MAP_LIMIT: usize = 64;
+const FRAME_LIMIT: usize = 8;
+/// What a program may use.
+const STACK_BUDGET: u32 = STACK_LIMIT - 64;
+const MAP_BUDGET: usize = MAP_LIMIT - 8;
 const ROUNDED_TO: u32 = 32;
 
 const CALL: u8 = 0x85;
@@ -27,6 +33,8 @@ struct Function {
     name: String,
     frame: u32,
     calls: BTreeSet<Location>,
+    /// The maps that the function names. A section with constants or variables is one map.
+    maps: BTreeSet<Location>,
 }
 
 /// The relocation target of the call at each offset: a function, or a section plus the offset in the call
@@ -60,7 +68,7 @@ fn read(code: &[u8], start: Location, targets: &Targets) -> (u32, BTreeSet<Locat
         let is_store = STORES.contains(&class) && destination == FRAME_POINTER;
         // A pointer into the frame is a copy of the frame pointer minus a constant.
         let reach = match operation {
-            ADD_CONSTANT if constant >= -(LIMIT as i32) => -constant,
+            ADD_CONSTANT if constant >= -(STACK_LIMIT as i32) => -constant,
             _ if is_load || is_store => -offset,
             _ => 0,
         };
@@ -81,19 +89,25 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Location, Function> {
         };
         let section = object.section_by_index(index).expect("section of a function");
         let mut targets = BTreeMap::new();
+        let mut maps = BTreeSet::new();
+        let range = symbol.address()..symbol.address() + symbol.size();
         for (location, relocation) in section.relocations() {
             let RelocationTarget::Symbol(target) = relocation.target() else {
                 continue;
             };
             let target = object.symbol_by_index(target).expect("symbol of a relocation");
-            let is_code = |index: &_| {
-                object
-                    .section_by_index(*index)
-                    .is_ok_and(|s| s.kind() == SectionKind::Text)
+            let Some(Ok(section)) = target.section_index().map(|index| object.section_by_index(index)) else {
+                continue;
             };
-            if let Some(section) = target.section_index().filter(is_code) {
+            if section.kind() == SectionKind::Text {
                 let is_function = target.kind() == SymbolKind::Text;
-                targets.insert(location, (section.0, is_function.then(|| target.address())));
+                targets.insert(
+                    location,
+                    (section.index().0, is_function.then(|| target.address())),
+                );
+            } else if range.contains(&location) {
+                let is_map = matches!(section.name(), Ok("maps" | ".maps"));
+                maps.insert((section.index().0, if is_map { target.address() } else { 0 }));
             }
         }
         let code = section
@@ -102,39 +116,75 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Location, Function> {
         let location = (index.0, symbol.address());
         let (frame, calls) = read(code.expect("a function's code"), location, &targets);
         let name = symbol.name().unwrap_or_default().to_string();
-        functions.insert(location, Function { name, frame, calls });
+        functions.insert(
+            location,
+            Function {
+                name,
+                frame,
+                calls,
+                maps,
+            },
+        );
     }
     functions
 }
 
-/// Returns the max stack use of any call chain, and that chain.
-fn deepest(functions: &BTreeMap<Location, Function>, location: Location) -> (u32, Vec<String>) {
+/// What a function needs, together with all that it calls.
+#[derive(Default)]
+struct Usage {
+    /// The max stack use of any call chain in bytes, and that chain.
+    stack: (u32, Vec<String>),
+    frames: usize,
+    maps: BTreeSet<Location>,
+}
+
+fn usage(functions: &BTreeMap<Location, Function>, location: Location) -> Usage {
     let Some(function) = functions.get(&location) else {
         panic!("a call leads to {location:?}, where no function is");
     };
-    let below = function.calls.iter().map(|call| deepest(functions, *call));
-    let (depth, mut chain) = below.max().unwrap_or_default();
-    chain.insert(0, format!("{} {}", function.frame, function.name));
-    (depth + function.frame.max(1).next_multiple_of(ROUNDED_TO), chain)
+    let mut total = Usage::default();
+    for callee in function.calls.iter().map(|call| usage(functions, *call)) {
+        total.stack = total.stack.max(callee.stack);
+        total.frames = total.frames.max(callee.frames);
+        total.maps.extend(callee.maps);
+    }
+    total.stack.0 += function.frame.max(1).next_multiple_of(ROUNDED_TO);
+    total
+        .stack
+        .1
+        .insert(0, format!("{} {}", function.frame, function.name));
+    total.frames += 1;
+    total.maps.extend(&function.maps);
+    total
 }
 
 #[test]
-fn stack_depth_is_within_limit_on_every_kernel() {
+fn programs_leave_room_in_the_verifier() {
     let file = skep_ebpf_loader::Build::EMBEDDED.object.to_vec();
     let object = object::File::parse(&*file).expect("an ELF file");
     let functions = functions(&object);
     let called: BTreeSet<&Location> = functions.values().flat_map(|function| &function.calls).collect();
-    let programs: Vec<&Location> = functions
-        .keys()
-        .filter(|location| !called.contains(location))
-        .collect();
-    assert!(programs.len() > 10, "{} programs", programs.len());
-    let mut deepest_of_all = 0;
-    for program in programs {
-        let (depth, chain) = deepest(&functions, *program);
-        assert!(depth <= LIMIT, "{depth} bytes of {LIMIT}:\n{}", chain.join("\n"));
-        deepest_of_all = deepest_of_all.max(depth);
+    let programs = functions
+        .iter()
+        .filter(|(location, _)| !called.contains(location));
+    let programs = Vec::from_iter(programs.map(|(at, program)| (&program.name, usage(&functions, *at))));
+    for (name, Usage { stack, frames, maps }) in &programs {
+        let (stack, maps) = (stack.0, maps.len());
+        println!(
+            "{name}: {maps} of {MAP_LIMIT} maps, {stack} of {STACK_LIMIT} bytes, {frames} of {FRAME_LIMIT} frames"
+        );
     }
-    // If no chain were found, the test could not fail.
-    assert!(deepest_of_all > LIMIT / 2, "{deepest_of_all}");
+    for (name, Usage { stack, frames, maps }) in &programs {
+        assert!(
+            stack.0 <= STACK_BUDGET,
+            "{name}: {} bytes:\n{}",
+            stack.0,
+            stack.1.join("\n")
+        );
+        assert!(maps.len() <= MAP_BUDGET, "{name}: {} maps", maps.len());
+        assert!(*frames <= FRAME_LIMIT, "{name}: {frames} frames");
+    }
+    // If no program, chain or map were found, the test could not fail.
+    let is_large = |usage: &Usage| usage.stack.0 > STACK_LIMIT / 2 && usage.maps.len() > MAP_LIMIT / 2;
+    assert!(programs.len() > 10 && programs.iter().any(|(_, usage)| is_large(usage)));
 }
