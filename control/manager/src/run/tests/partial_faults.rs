@@ -309,6 +309,29 @@ async fn a_node_that_cannot_reach_the_leader_connects_through_a_follower() {
 }
 
 #[skep_sim_kernel::test]
+async fn a_node_waits_only_once_for_a_leader_that_drops_its_connections() {
+    let [one, two, three] = three_managers().await;
+    let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+    let identity = joined.unwrap().identity;
+    // The node tries the managers in a random order.
+    for _ in 0..8 {
+        let silent = TcpListener::bind(free_address()).await.unwrap();
+        let managers = [&one, &two].map(|manager| manager.listen.to_string());
+        let mut credentials = credentials(&identity, managers.into());
+        credentials.local_manager = Some((one.listen.to_string(), silent.local_addr().unwrap().to_string()));
+        let status = hello();
+        let mut handle = start_session(SessionConfig { credentials, status });
+        next_assignments(&mut handle).await;
+        let mut attempts = 0;
+        while timeout(Duration::from_millis(10), silent.accept()).await.is_ok() {
+            attempts += 1;
+        }
+        assert_eq!(attempts, 1);
+    }
+    stop_all([one, two, three]).await;
+}
+
+#[skep_sim_kernel::test]
 async fn a_node_that_cannot_reach_the_leader_leaves_through_a_follower() {
     let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
