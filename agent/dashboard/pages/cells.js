@@ -55,7 +55,7 @@ export function Captions({ plan, model }) {
   return plan.rows.map((row, at) =>
     model.services[at].cells.map((cell) => {
       const position = row.positions.get(cell.key);
-      const style = { left: `${position.x + plan.size * 0.866 + 9}px`, top: `${row.middle + position.y}px`, height: `${plan.size}px` };
+      const style = { left: `${position.x + plan.size * 0.866 + 9}px`, top: `${row.y}px`, height: `${row.height}px` };
       const usage = live.load.tasks[cell.task.id];
       return html`<p class="told ${cell.appearance}" key=${cell.key} style=${style}><span>${statusText(cell)}, <${Age} since=${cell.task.since} /></span>
       <small>${cell.appearance === "failed" ? cell.task.message : usage && `CPU ${short(usage.cpu)}, ${bytes(usage.memory)}`}</small></p>`;

@@ -160,6 +160,18 @@ async function nodeDies({ manager, page, open, folder }) {
   assert.equal(await page.getByRole("link", { name: "shop_api.6 " }).count(), 1);
 }
 
+/** Twelve services do not fit the window, so the layout shrinks their cells. */
+async function captions({ manager, page, open }) {
+  const services = Array.from({ length: 12 }, (_, at) => [`web${at}`, 1]);
+  manager.show(swarm(["a", "b", "c"], services));
+  await open();
+  await page.locator(".told").nth(11).waitFor();
+  manager.tell("load", load(manager.state, 1));
+  await page.locator(".told small").getByText("CPU").first().waitFor();
+  const cut = await page.locator(".told > *").evaluateAll((lines) => lines.filter((line) => line.scrollHeight > line.clientHeight + 1).length);
+  assert.equal(cut, 0, "lines of captions are cut off");
+}
+
 /** 100 nodes and 1,000 tasks. What an event costs the browser depends on how many places of the page it changes. */
 async function many({ manager, page, open, folder }) {
   manager.show(large());
@@ -336,6 +348,7 @@ export const cases = [
   ["what_users_write_is_text", texts],
   ["an_update_is_seen_as_it_goes", update],
   ["a_node_dies_and_its_tasks_move", nodeDies],
+  ["captions_are_not_cut_off", captions, { viewport: { width: 1280, height: 600 } }],
   ["a_hundred_nodes", many],
   ["one_node_or_no_task", few],
   ["a_service_is_scaled", changes],

@@ -6,6 +6,8 @@ const SIZES = [54, 46, 38, 32, 27, 22, 18, 15, 12, 10, 8];
 const MAX_COLUMN_WIDTH = 340;
 /** The width of a cell with its caption. */
 const CAPTIONED_CELL_WIDTH = 190;
+/** The rows of smaller cells have no space for the two lines of a caption. */
+const MIN_CAPTIONED_SIZE = 27;
 /** Narrower columns show bars without labels. */
 export const MIN_LABELED_WIDTH = 118;
 /** Narrower columns show the node's name vertically. */
@@ -30,7 +32,8 @@ export function layout(model, space, old) {
   const hasCaptions = !space.isNarrow && captionedWidth <= free && model.services.length <= 12;
   const width = Math.min(hasCaptions ? Math.max(captionedWidth, MAX_COLUMN_WIDTH) : MAX_COLUMN_WIDTH, free);
   const columns = ids.map((id, at) => ({ id, x: left + at * width, width }));
-  const sizes = SIZES.filter((size) => (!space.isNarrow || size < 34) && comb(size, width).width + (width < 30 ? 0 : 6) <= width);
+  const allowed = SIZES.filter((size) => (!space.isNarrow || size < 34) && (!hasCaptions || size >= MIN_CAPTIONED_SIZE));
+  const sizes = allowed.filter((size) => comb(size, width).width + (width < 30 ? 0 : 6) <= width);
   const fits = (size) => rowsOf(model, groups, size, width, space).height <= space.height;
   const size = sizes.find(fits) || sizes.at(-1) || SIZES.at(-1);
   const { rows, height } = rowsOf(model, groups, size, width, space);
