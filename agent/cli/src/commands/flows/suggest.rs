@@ -8,11 +8,13 @@ use std::net::IpAddr;
 
 use skep_ebpf_loader::is_public;
 use skep_model::api::policy::PolicyEntry;
+use skep_model::egress_exclusion::Exclusion;
 use skep_model::policy::{AUDIT_LABEL, IPV4_ONLY_RULE, ISOLATE_LABEL, NODE_ADDRESS_LABEL};
 use skep_model::policy_rules::{
     Destination, MAX_PORT_RANGES, MAX_RULES_PER_LABEL, NONE, count_entries, parse_egress,
 };
 use skep_model::{EGRESS_LABEL, Flow, FlowEnd, INGRESS_LABEL, allow_list, gateway};
+use skep_network::core::constants::RESOLVER;
 
 use self::comments::Comments;
 use self::swarm::Swarm;
@@ -131,6 +133,12 @@ impl Suggestions {
             }
         } else if let Some(destination) = destination(to) {
             if let Some(observed) = self.services.get_mut(&from.service) {
+                if to.address.parse().is_ok_and(is_metadata) {
+                    observed
+                        .uncovered
+                        .insert(format!("{} (cloud metadata)", to.address));
+                    return;
+                }
                 if !to.is_swarm_address && destination.parse().is_ok_and(is_public) {
                     observed.unnamed.insert(destination.clone());
                 }
@@ -168,6 +176,14 @@ impl Suggestions {
         }
     }
 
+    fn is_scanner(&self, client: &str) -> bool {
+        let mut refusals = self
+            .services
+            .values()
+            .filter_map(|server| server.refusals.get(client));
+        refusals.any(|ports| ports.len() >= SCAN_PORTS)
+    }
+
     /// Formats the labels for a stack file, for all services or only for `service`.
     pub fn format(&self, service: Option<&str>, swarm: &Swarm) -> String {
         let chosen = self
@@ -176,7 +192,7 @@ impl Suggestions {
             .filter(|(name, _)| service.is_none_or(|service| service == *name));
         let blocks = chosen
             .filter(|(name, _)| *name != gateway::NAME && swarm.services.contains(*name))
-            .map(|(name, observed)| observed.format(name, swarm));
+            .map(|(name, observed)| observed.format(name, self.is_scanner(name), swarm));
         let blocks: Vec<String> = blocks.collect();
         match blocks.is_empty() {
             true => "# no connection of a service was seen".to_string(),
@@ -189,7 +205,7 @@ impl Observed {
     /// Formats the labels of the service `name`. An enforced label stays as it is, so that a suggestion never
     /// removes protection. The others use audit mode, because the observation may have missed a rare
     /// connection.
-    fn format(&self, name: &str, swarm: &Swarm) -> String {
+    fn format(&self, name: &str, is_scanner: bool, swarm: &Swarm) -> String {
         let enforced = |label: &str| {
             let rule = swarm.rule(name, label).filter(|rule| !rule.audit)?;
             Some(rule.allows.split_whitespace().collect::<String>())
@@ -206,7 +222,7 @@ impl Observed {
             Vec::from_iter(uncovered.map(|traffic| format!("no entry is suggested for {traffic}")));
         comments.extend(self.comments.list(name, swarm));
         let from = from.unwrap_or_else(|| self.ingress_value(swarm.rule(name, INGRESS_LABEL), &mut comments));
-        let egress = egress.unwrap_or_else(|| self.egress_value(&mut comments));
+        let egress = egress.unwrap_or_else(|| self.egress_value(is_scanner, &mut comments));
         let mut heading = format!("# {name}");
         for comment in comments {
             heading += &format!("\n# {}", comment.escape_debug());
@@ -250,7 +266,12 @@ impl Observed {
         commented_value(INGRESS_LABEL, peers, comments)
     }
 
-    fn egress_value(&self, comments: &mut Vec<String>) -> String {
+    /// A scanner gets no entries, because its probes of outside hosts look like any other connection.
+    fn egress_value(&self, is_scanner: bool, comments: &mut Vec<String>) -> String {
+        if is_scanner && !self.destinations.is_empty() {
+            comments.push("no destination is suggested, because this service has scanned ports".to_string());
+            return NONE.to_string();
+        }
         let mut peers = self.destinations.clone();
         let count = self.unnamed.len();
         if count > MAX_UNNAMED {
@@ -316,6 +337,13 @@ fn destination(end: &FlowEnd) -> Option<String> {
         name if is_plain_name(name) => name.to_string(),
         _ => address.to_string(),
     })
+}
+
+/// Whether the address belongs to a cloud's metadata service. One request must not open it, because it hands out
+/// the node's credentials.
+fn is_metadata(address: IpAddr) -> bool {
+    let networks = Exclusion::Metadata.networks();
+    address != RESOLVER && networks.iter().any(|network| network.contains(&address))
 }
 
 /// Whether an egress entry with this text allows exactly this DNS name. Containers choose the names that they

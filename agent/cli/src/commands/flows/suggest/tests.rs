@@ -368,3 +368,31 @@ fn a_port_scanner_gets_no_entry_and_widens_no_other() {
         assert!(text.contains(" scanner, "), "{text}");
     }
 }
+
+#[test]
+fn neither_cloud_metadata_nor_the_targets_of_a_scanner_are_opened() {
+    let from_web = |to, refused: bool| Flow {
+        from: end("web", "10.0.1.2", 40_000),
+        to,
+        protocol: "tcp".to_string(),
+        opens: !refused,
+        refused,
+        ..Flow::default()
+    };
+    let targets = [
+        ("169.254.169.254", 80),
+        ("fd00:ec2::254", 80),
+        ("169.254.1.53", 7946),
+    ];
+    let mut flows = Vec::from_iter(targets.map(|(address, port)| from_web(end("", address, port), false)));
+    let text = suggest(&flows).format(Some("web"), &swarm(Vec::new()));
+    assert!(text.contains("egress: \"169.254.1.53:7946/tcp\""), "{text}");
+    assert!(text.contains("for 169.254.169.254 (cloud metadata)"), "{text}");
+
+    flows.extend((1..=5).map(|port| from_web(end("db", "10.0.1.3", port), true)));
+    let text = suggest(&flows).format(Some("web"), &swarm(Vec::new()));
+    assert!(
+        text.contains("egress: \"none\"") && text.contains("scanned ports"),
+        "{text}"
+    );
+}
