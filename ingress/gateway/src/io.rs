@@ -5,7 +5,7 @@
 //! supervisor does nothing else, since it cannot be replaced while the container runs. A request passes
 //! through `limits`, `accept`, `tls`, `connection`, `proxy`, `task_selection`, `upstream_connections` and
 //! `access_log`, in this order. `memory_budget` and `body_tracker` limit the memory for clients.
-//! `reachability` finds the services that accept no connections.
+//! `reachability` finds the services that accept no requests.
 
 mod accept;
 mod access_log;

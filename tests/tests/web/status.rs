@@ -13,6 +13,10 @@ use super::fixture::Fixture;
 pub const TESTS: &[Test<Fixture>] = &[
     slow("a_failing_route_is_reported", a_failing_route_is_reported),
     slow(
+        "a_route_with_the_wrong_protocol_is_reported",
+        a_route_with_the_wrong_protocol_is_reported,
+    ),
+    slow(
         "a_second_host_with_a_floating_ip_is_reported",
         a_second_host_with_a_floating_ip_is_reported,
     ),
@@ -63,6 +67,42 @@ fn check_routes(fixture: &Fixture) -> Result<()> {
             .map(drop)
     };
     check_fault_among_others(fixture.node(2), text, Repair::AdviceThen(&correct))
+}
+
+/// The tasks accept connections, but speak only HTTP/1.1.
+fn a_route_with_the_wrong_protocol_is_reported(fixture: &Fixture) -> Result<()> {
+    const SCHEMES: [&str; 2] = ["https", "h2c"];
+    let check = || {
+        for name in SCHEMES {
+            let rule = format!("skep.http.routers.{name}.rule=Host(`{name}.example.com`)");
+            let server = format!("skep.http.services.{name}.loadbalancer.server");
+            let labels = [
+                &rule,
+                &format!("{server}.port=80"),
+                &format!("{server}.scheme={name}"),
+            ];
+            fixture.create(name, 1, &labels.map(String::as_str), &[])?;
+            fixture.wait_for(&format!("http://{name}.example.com/"), 502)?;
+        }
+        for name in SCHEMES {
+            let label = format!("skep.http.services.{name}.loadbalancer.server.scheme=http");
+            let update = [
+                "service",
+                "update",
+                "--quiet",
+                "--detach",
+                "--label-add",
+                &label,
+                name,
+            ];
+            let correct = || fixture.docker(&update).map(drop);
+            let text = format!("requests to service {name} fail");
+            check_fault_among_others(fixture.node(2), &text, Repair::AdviceThen(&correct))?;
+        }
+        Ok(())
+    };
+    let checked: Result<()> = check();
+    checked.and(fixture.remove(&SCHEMES))
 }
 
 /// The client takes an address of each family.

@@ -48,7 +48,7 @@ pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     all.chain(routes_without_gateway(state, now)).collect()
 }
 
-/// Reports the services to which a gateway cannot connect, by name. Such a service may have no router of its
+/// Reports the services to which a gateway cannot send requests, by name. Such a service may have no router of its
 /// own, because a router can name the load balancer of another service.
 fn unreachable_services(state: &ClusterState) -> BTreeMap<&String, Finding> {
     let mut reports: BTreeMap<&String, (u32, Vec<&str>)> = BTreeMap::new();
@@ -65,10 +65,10 @@ fn unreachable_services(state: &ClusterState) -> BTreeMap<&String, Finding> {
             _ => format!("the gateway on {} nodes", nodes.len()),
         };
         let text = format!(
-            "requests to service {service} fail: no task accepts connections from {gateways} on port {port}"
+            "requests to service {service} fail: no task accepts requests from {gateways} on port {port}"
         );
-        let explanation = "correct the port in the service's labels, or make the tasks listen on it at all \
-                           addresses. Their log may name the port";
+        let explanation = "correct the port or the scheme in the service's labels, or make the tasks listen on \
+                           the port at all addresses. Their log may name the port";
         let advice = Advice::new(explanation, log_advice(service).command);
         (service, Finding::error("gateway-route", text, advice))
     });

@@ -177,6 +177,13 @@ impl ProxyHttp for Proxy {
     ) -> BError {
         let is_broken = error.esource() == &ErrorSource::Upstream
             && !matches!(error.etype(), ErrorType::ReadTimedout | ErrorType::WriteTimedout);
+        if is_broken
+            && !is_reused
+            && !has_responded(session)
+            && let Some(router) = &ctx.router
+        {
+            self.gateway.reachability.suspect(router);
+        }
         // The request is known to be unprocessed if the task says so (HTTP/2), or if the TCP counters show
         // that the request never arrived.
         let is_unprocessed = error.retry == RetryType::Decided(true)

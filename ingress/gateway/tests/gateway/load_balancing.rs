@@ -77,8 +77,10 @@ async fn only_idempotent_requests_are_retried() {
     let broken = Task::raw("broken", move |mut stream| {
         let received = counted.clone();
         async move {
-            let read = stream.read(&mut [0; 1024]).await.unwrap();
-            received.fetch_add(u32::from(read > 0), Ordering::Relaxed);
+            let mut request = [0; 1024];
+            let read = stream.read(&mut request).await.unwrap();
+            let is_probe = request.starts_with(b"OPTIONS * ");
+            received.fetch_add(u32::from(read > 0 && !is_probe), Ordering::Relaxed);
         }
     });
     let broken = broken.await;

@@ -177,7 +177,7 @@ fn a_route_fails_while_a_gateway_cannot_connect_to_a_running_task() {
         .unreachable_services = reported.into();
     assert_eq!(
         swarm.texts(),
-        ["requests to service web fail: no task accepts connections from the gateway on n1 on port 81"]
+        ["requests to service web fail: no task accepts requests from the gateway on n1 on port 81"]
     );
     swarm.run("service update web --replicas 0;settle");
     assert_eq!(swarm.texts(), [""; 0]);

@@ -97,7 +97,56 @@ async fn one_task_that_accepts_is_enough() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let hosts = Vec::from_iter((1..=20).rev());
-    assert!(accepts_connections(&router(&state(port, &hosts)).target).await);
+    assert!(accepts_requests(&router(&state(port, &hosts)).target).await);
     let (_socket, port) = closed_port();
-    assert!(!accepts_connections(&router(&state(port, &[1])).target).await);
+    assert!(!accepts_requests(&router(&state(port, &[1])).target).await);
+}
+
+/// Probes a server that sends `response` to its first client, and then closes the connection.
+async fn passes(scheme: Scheme, response: &'static [u8]) -> bool {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let serve = async {
+        let (mut socket, _) = listener.accept().await.unwrap();
+        socket.write_all(response).await.unwrap();
+        socket.shutdown().await.unwrap();
+        socket
+    };
+    tokio::join!(probe(address, scheme), serve).0
+}
+
+#[tokio::test]
+async fn only_a_response_in_another_protocol_fails_a_probe() {
+    const HTTP1: &[u8] = b"HTTP/1.1 500 Internal Server Error\r\n\r\n";
+    const HTTP2: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+    const TLS_ALERT: &[u8] = b"\x15\x03\x03\0\x02\x02\x32";
+    for (scheme, response, expected) in [
+        (Scheme::Http, HTTP1, true),
+        (Scheme::Http, b"", true),
+        (Scheme::Http, HTTP2, false),
+        (Scheme::Http, TLS_ALERT, false),
+        (Scheme::Http, b"-ERR unknown command\r\n", false),
+        (Scheme::H2c, HTTP2, true),
+        (Scheme::H2c, HTTP1, false),
+        (Scheme::Https, HTTP1, false),
+    ] {
+        assert_eq!(
+            passes(scheme, response).await,
+            expected,
+            "{scheme:?} {response:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_task_with_a_self_signed_certificate_passes() {
+    let key = rcgen::generate_simple_self_signed(["task".to_string()]).unwrap();
+    let private = rustls::pki_types::PrivateKeyDer::Pkcs8(key.signing_key.serialize_der().into());
+    let config = rustls::ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(vec![key.cert.der().clone()], private);
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let serve = async { acceptor.accept(listener.accept().await.unwrap().0).await };
+    assert!(tokio::join!(probe(listener.local_addr().unwrap(), Scheme::Https), serve).0);
 }
