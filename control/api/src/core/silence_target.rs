@@ -1,5 +1,5 @@
 //! Finds the object that a request for a silence means. A mistyped silence would leave the alarm on, so a
-//! request must match a current finding unless it is forced.
+//! request must match a current finding unless it is forced. A forced request must name a known check.
 
 use skep_model::api::condition::{Condition, State};
 use skep_model::api::silences::AddSilence;
@@ -9,6 +9,23 @@ use skep_orchestrator::state::ClusterState;
 
 /// The max number of findings that an error suggests.
 const MAX_SUGGESTIONS: usize = 10;
+/// The ids of all findings, as `docs/reference/troubleshooting.md` lists them.
+const CHECKS: &str = "\
+    agent alerts backup bpffs certificate cgroup2 clock commands conntrack container-name cron \
+    damaged-file dashboard disk disk-full disk-speed docker docker-live-restore docker-memory docker-rules \
+    docker-socket docker-storage docker-swarm docker-tcp docker-user docker-version dsr feature-level \
+    firewall-dns firewall-forward firewall-mesh firewall-ports firewall-unreadable floating-ip flow-table \
+    gateway-certificate gateway-route gwbridge-filtered iptables-variants ipv4-only kernel label leader \
+    locked manager manager-data managers membership metrics nat neighbours network network-problem nft \
+    node node-claim node-down overlap peer-duplicate peer-manager peer-mtu peer-nat peer-probes peer-vxlan \
+    peer-wireguard ports-in-use programs removed retained-data role rp-filter service session storage \
+    stored-state time trusted-ips unencrypted unknown update volume-backup volume-data volume-duplicate \
+    volume-failover volume-fresh volume-lease volume-password volume-prune volume-replication \
+    volume-restored volume-retained volume-split vxlan wrong-port";
+/// These names silence the alert rules of `packaging/prometheus/skep.rules.yml` that have no finding.
+const RULE_CHECKS: [&str; 3] = ["cpu", "memory", "dropped-packets"];
+/// The checks that can concern the whole swarm.
+const SWARM_CHECKS: [&str; 3] = ["managers", "alerts", "unknown"];
 
 /// Formats a check and an object as `skep silence` takes them.
 pub fn describe(check: &str, object: &str) -> String {
@@ -57,14 +74,20 @@ pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> R
     };
     let mut listed = status.findings.iter().chain(&status.silenced);
     let is_listed = listed.any(|one| one.id == check && one.object == object_name(state, object));
-    match request.force || is_listed || fails(object) {
-        true => Ok(object.to_string()),
-        false => Err(format!(
-            "there is no finding {} now: add --force to silence it in advance. {}",
-            describe(check, name),
-            suggestions(status)
-        )),
-    }
+    let mut known = CHECKS.split(' ').chain(RULE_CHECKS);
+    let problem = if is_listed || fails(object) {
+        return Ok(object.to_string());
+    } else if !known.any(|one| one == check) {
+        format!("no finding has the name {check}")
+    } else if name.is_empty() && !SWARM_CHECKS.contains(&check) {
+        format!("{check} needs the name of a node, a service or another object")
+    } else if request.force {
+        return Ok(object.to_string());
+    } else {
+        let finding = describe(check, name);
+        format!("there is no finding {finding} now: add --force to silence it in advance")
+    };
+    Err(format!("{problem}. {}", suggestions(status)))
 }
 
 fn suggestions(status: &Status) -> String {
@@ -78,6 +101,7 @@ fn suggestions(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use skep_model::api::finding::Finding;
@@ -110,6 +134,7 @@ mod tests {
                 Condition::failing("id1", finding("node-down"), 0),
                 Condition::failing("db", finding("service"), 0),
                 Condition::working("web", 0),
+                Condition::working("", 0),
             ],
             ..Status::default()
         };
@@ -128,6 +153,17 @@ mod tests {
         assert_eq!(resolved("service", "db", false).unwrap(), "db");
         assert_eq!(resolved("service", "web", true).unwrap(), "web");
         assert_eq!(resolved("node-down", "id3", true).unwrap(), "id3");
+        assert_eq!(resolved("memory", "id3", true).unwrap(), "id3");
+        assert_eq!(resolved("managers", "", true).unwrap(), "");
+    }
+
+    #[test]
+    fn the_checks_are_those_of_the_manual() {
+        let page = include_str!("../../../../docs/reference/troubleshooting.md");
+        let rows = page
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+        assert_eq!(BTreeSet::from_iter(CHECKS.split(' ')), BTreeSet::from_iter(rows));
     }
 
     #[test]
@@ -139,6 +175,8 @@ mod tests {
                 false,
                 "The swarm has: node-down db, service db",
             ),
+            ("node-dwon", "db", true, "no finding has the name node-dwon"),
+            ("node-down", "", true, "needs the name of a node"),
             ("service", "web", false, "add --force"),
             ("service", "wbe", true, "no object has the name \"wbe\""),
             ("node-down", "twin", true, "use one of the ids id2, id3"),
