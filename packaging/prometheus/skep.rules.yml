@@ -84,20 +84,36 @@ groups:
       # A third of their life is left when certificates are renewed.
       - alert: SkepCertificateExpiring
         expr: >-
-          max by (names) (skep_gateway_certificate_expiry_timestamp_seconds) - time()
-          < clamp_max(max by (names) (skep_gateway_certificate_expiry_timestamp_seconds - skep_gateway_certificate_start_timestamp_seconds) / 6, 14 * 86400)
-          unless on (names) label_replace(skep_silence{check="gateway-certificate"}, "names", "$1", "object", "(.*)")
+          max by (names, certificate) (skep_gateway_certificate_expiry_timestamp_seconds) - time()
+          < clamp_max(max by (names, certificate) (skep_gateway_certificate_expiry_timestamp_seconds - skep_gateway_certificate_start_timestamp_seconds) / 6, 14 * 86400)
+          unless on (certificate) label_replace(skep_silence{check="gateway-certificate"}, "certificate", "$1", "object", "(.*)")
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The gateway's certificate for {{ $labels.names }} expires in {{ $value | humanizeDuration }}"
           description: >-
             'skep gateway certificate ls' shows why there is no new one. If the certificate is your own, replace it with 'skep gateway certificate set'.
+      # The issues that have no rule of their own, such as a failing route, job or backup.
+      - alert: SkepHealthIssue
+        expr: >-
+          max by (check, object) (
+            skep_health_issue{check!~"managers|node-down|disk-full|service|volume-duplicate|update|cron"}
+            unless on (object) label_replace(skep_node_degraded == 1, "object", "$1", "node", "(.*)")
+            or skep_health_issue{check="service"}
+            unless on (object) label_replace(skep_service_tasks_desired{mode=~"replicated|global"}, "object", "$1", "service", "(.*)")
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The swarm has the finding {{ $labels.check }} {{ $labels.object }}"
+          description: "'skep status --all' on a manager shows the problem and how to fix it."
+      # The following rules take the maximum of each silence, because every manager reports it with its own instance label.
       # A fifth of its life is left at least when a node renews its certificate.
       - alert: SkepNodeCertificateExpiring
         expr: >-
           skep_node_certificate_expiry_timestamp_seconds - time()
           < (skep_node_certificate_expiry_timestamp_seconds - skep_node_certificate_start_timestamp_seconds) / 6
+          unless on (instance) label_replace(max by (object) (skep_silence{check="certificate"}), "instance", "$1", "object", "(.*)")
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -106,6 +122,7 @@ groups:
       - alert: SkepDiskNearlyFull
         expr: >-
           min by (instance) (skep_node_filesystem_available_bytes < clamp_max(skep_node_filesystem_size_bytes / 10, 5 * 1024 ^ 3))
+          unless on (instance) label_replace(max by (object) (skep_silence{check="disk-full"}), "instance", "$1", "object", "(.*)")
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -115,7 +132,9 @@ groups:
             Docker uses.
       # Half an hour must look like this, so that a large image or a backup does not count.
       - alert: SkepDiskFullSoon
-        expr: min by (instance) (predict_linear(skep_node_filesystem_available_bytes[20m], 6 * 3600)) < 0
+        expr: >-
+          min by (instance) (predict_linear(skep_node_filesystem_available_bytes[20m], 6 * 3600)) < 0
+          unless on (instance) label_replace(max by (object) (skep_silence{check="disk-full"}), "instance", "$1", "object", "(.*)")
         for: 30m
         labels: {severity: critical}
         annotations:
@@ -123,14 +142,18 @@ groups:
           description: "'docker system df' on the node shows what Docker needs, 'du -xh --max-depth 3 /var | sort -h' who else writes."
       - alert: SkepMemoryNearlyFull
         # An overloaded node misses scrapes. Without last_over_time, each miss would restart the wait.
-        expr: last_over_time(skep_node_memory_available_bytes[5m]) / last_over_time(skep_node_memory_bytes[5m]) < 0.1
+        expr: >-
+          last_over_time(skep_node_memory_available_bytes[5m]) / last_over_time(skep_node_memory_bytes[5m]) < 0.1
+          unless on (instance) label_replace(max by (object) (skep_silence{check="memory"}), "instance", "$1", "object", "(.*)")
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the memory is free on {{ $labels.instance }}"
           description: "The kernel kills processes when nothing is left. 'skep stats' shows what each task needs; '--limit-memory' limits it."
       - alert: SkepHighCpuUsage
-        expr: rate(skep_node_cpu_seconds_total[5m]) / last_over_time(skep_node_cpus[5m]) > 0.9
+        expr: >-
+          rate(skep_node_cpu_seconds_total[5m]) / last_over_time(skep_node_cpus[5m]) > 0.9
+          unless on (instance) label_replace(max by (object) (skep_silence{check="cpu"}), "instance", "$1", "object", "(.*)")
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -138,7 +161,9 @@ groups:
           description: "'skep stats' shows what each task needs."
       # Left out: what users forbid, and ARP requests that another node answers.
       - alert: SkepPacketsDropped
-        expr: sum by (instance, reason) (rate(skep_dropped_packets_total{reason!~"banned|not_allowed|floating_ip_arp"}[5m])) > 10
+        expr: >-
+          sum by (instance, reason) (rate(skep_dropped_packets_total{reason!~"banned|not_allowed|floating_ip_arp"}[5m])) > 10
+          unless on (instance) label_replace(max by (object) (skep_silence{check="dropped-packets"}), "instance", "$1", "object", "(.*)")
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -146,7 +171,9 @@ groups:
           description: "'skep net drops' on that node explains the reason, 'skep flows --verdict dropped' whose packets they are."
       # Two nodes held it within five minutes.
       - alert: SkepFloatingIpMoved
-        expr: count by (address) (last_over_time(skep_floating_ip_active_since_timestamp_seconds[5m])) > 1
+        expr: >-
+          count by (address) (last_over_time(skep_floating_ip_active_since_timestamp_seconds[5m])) > 1
+          unless on (address) label_replace(max by (object) (skep_silence{check="floating-ip"}), "address", "$1", "object", "(.*)")
         labels: {severity: info}
         annotations:
           summary: "Another node holds the floating IP {{ $labels.address }} now"

@@ -118,6 +118,7 @@ fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Res
                 "SkepMemoryNearlyFull node1",
                 "SkepHighCpuUsage node1",
                 "SkepQuorumAtRisk",
+                "SkepHealthIssue",
                 &format!("SkepFloatingIpMoved {ADDRESS}"),
                 &format!("SkepNodeDown {cut}"),
                 &format!("SkepNodeCertificateExpiring {cut}"),

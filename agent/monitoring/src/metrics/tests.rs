@@ -219,6 +219,7 @@ fn swarm_metrics_match_golden() {
     failures.update(&state);
     failures.update(&state);
     let certificate = conditions::Certificate {
+        name: "shop".to_string(),
         not_before: 1_790_000_000,
         not_after: 1_800_000_000,
         ..conditions::Certificate::default()

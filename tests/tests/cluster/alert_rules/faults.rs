@@ -119,7 +119,12 @@ pub fn bad_services(first: &Node) -> Result<()> {
     // Docker refuses to make such a container, which takes no time.
     let missing = ["--mount", "type=bind,source=/nowhere,target=/data", "skep-test"];
     let again = ["--constraint", ON_FIRST_NODE, "--restart-delay", "0s"];
-    create(first, "failing", &[&again[..], &missing].concat())?;
+    // The gateway cannot reach a service without a network.
+    let route = [
+        "--label=skep.http.port=80",
+        "--label=skep.http.routers.failing.rule=Host(`failing.example.com`)",
+    ];
+    create(first, "failing", &[&again[..], &route, &missing].concat())?;
     for name in ["paused", "undone"] {
         first.docker_ok(&[
             "service", "update", "--quiet", "--detach", "--args", "false", name,

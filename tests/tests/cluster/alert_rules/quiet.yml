@@ -118,3 +118,66 @@ tests:
         exp_samples:
           - {labels: '{alertname="SkepMemoryNearlyFull"}', value: 1}
           - {labels: '{alertname="SkepHighCpuUsage"}', value: 1}
+
+  - name: two hosts and two certificates have all problems, and two managers report silences for one of each
+    interval: 1m
+    input_series:
+      - {series: 'skep_node_filesystem_size_bytes{instance="loud"}', values: '1000x60'}
+      - {series: 'skep_node_filesystem_available_bytes{instance="loud"}', values: '90-1x60'}
+      - {series: 'skep_node_memory_bytes{instance="loud"}', values: '100x60'}
+      - {series: 'skep_node_memory_available_bytes{instance="loud"}', values: '1x60'}
+      - {series: 'skep_node_cpus{instance="loud"}', values: '1x60'}
+      - {series: 'skep_node_cpu_seconds_total{instance="loud"}', values: '0+60x60'}
+      - {series: 'skep_node_certificate_start_timestamp_seconds{instance="loud"}', values: '-100000x60'}
+      - {series: 'skep_node_certificate_expiry_timestamp_seconds{instance="loud"}', values: '5000x60'}
+      - {series: 'skep_dropped_packets_total{instance="loud", reason="no_backend"}', values: '0+6000x60'}
+      - {series: 'skep_gateway_certificate_start_timestamp_seconds{names="loud.example.com", certificate="loud"}', values: '-100000x60'}
+      - {series: 'skep_gateway_certificate_expiry_timestamp_seconds{names="loud.example.com", certificate="loud"}', values: '5000x60'}
+      - {series: 'skep_node_filesystem_size_bytes{instance="quiet"}', values: '1000x60'}
+      - {series: 'skep_node_filesystem_available_bytes{instance="quiet"}', values: '90-1x60'}
+      - {series: 'skep_node_memory_bytes{instance="quiet"}', values: '100x60'}
+      - {series: 'skep_node_memory_available_bytes{instance="quiet"}', values: '1x60'}
+      - {series: 'skep_node_cpus{instance="quiet"}', values: '1x60'}
+      - {series: 'skep_node_cpu_seconds_total{instance="quiet"}', values: '0+60x60'}
+      - {series: 'skep_node_certificate_start_timestamp_seconds{instance="quiet"}', values: '-100000x60'}
+      - {series: 'skep_node_certificate_expiry_timestamp_seconds{instance="quiet"}', values: '5000x60'}
+      - {series: 'skep_dropped_packets_total{instance="quiet", reason="no_backend"}', values: '0+6000x60'}
+      - {series: 'skep_gateway_certificate_start_timestamp_seconds{names="quiet.example.com", certificate="quiet"}', values: '-100000x60'}
+      - {series: 'skep_gateway_certificate_expiry_timestamp_seconds{names="quiet.example.com", certificate="quiet"}', values: '5000x60'}
+      - {series: 'skep_silence{instance="loud", check="disk-full", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="other", check="disk-full", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="loud", check="memory", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="other", check="memory", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="loud", check="cpu", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="other", check="cpu", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="loud", check="certificate", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="other", check="certificate", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="loud", check="dropped-packets", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="other", check="dropped-packets", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="loud", check="gateway-certificate", object="quiet"}', values: '1x60'}
+      - {series: 'skep_silence{instance="other", check="gateway-certificate", object="quiet"}', values: '1x60'}
+      - {series: 'skep_managers', values: '1x60'}
+    promql_expr_test:
+      - expr: count by (instance, certificate) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples:
+          - {labels: '{instance="loud"}', value: 6}
+          - {labels: '{certificate="loud"}', value: 1}
+
+  - name: a route and a job fail. A node's own finding has its own rule, and a backup fails only briefly
+    interval: 1m
+    input_series:
+      - {series: 'skep_health_issue{check="gateway-route", object="web"}', values: '1x30'}
+      - {series: 'skep_service_tasks_desired{service="web", mode="replicated"}', values: '1x30'}
+      - {series: 'skep_health_issue{check="service", object="dump"}', values: '1x30'}
+      - {series: 'skep_health_issue{check="clock", object="one"}', values: '1x30'}
+      - {series: 'skep_node_degraded{node="one"}', values: '1x30'}
+      - {series: 'skep_health_issue{check="volume-backup", object="db"}', values: '1x2 stale'}
+      - {series: 'skep_managers', values: '1x30'}
+    promql_expr_test:
+      - expr: count by (alertname, object) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SkepHealthIssue", object="web"}', value: 1}
+          - {labels: '{alertname="SkepHealthIssue", object="dump"}', value: 1}
+          - {labels: '{alertname="SkepNodeDegraded"}', value: 1}

@@ -86,12 +86,18 @@ fn certificates(text: &mut TextEncoder, facts: &ManagerMetrics) {
     let help = "When a gateway certificate became valid.";
     let mut begins = text.gauge("skep_gateway_certificate_start_timestamp_seconds", help);
     for (names, validity) in &facts.evidence.certificates {
-        begins.add(&[("names", names)], validity.not_before);
+        begins.add(
+            &[("names", names), ("certificate", &validity.name)],
+            validity.not_before,
+        );
     }
     let help = "When a gateway certificate expires. Those that Skep ordered are renewed before that.";
     let mut ends = text.gauge("skep_gateway_certificate_expiry_timestamp_seconds", help);
     for (names, validity) in &facts.evidence.certificates {
-        ends.add(&[("names", names)], validity.not_after);
+        ends.add(
+            &[("names", names), ("certificate", &validity.name)],
+            validity.not_after,
+        );
     }
 }
 
