@@ -40,6 +40,11 @@ pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<E
     let mut all: Vec<_> = issues
         .map(|issue| explanation(issue.finding.text, issue.finding.advice))
         .collect();
+    // The user has just run this command.
+    let own_command = format!("skep explain {}", service.spec.name);
+    for entry in all.iter_mut().filter(|entry| entry.advice.command == own_command) {
+        entry.advice.command.clear();
+    }
     if all.is_empty() {
         all.push(explanation(summary(&service_tasks), ""));
     }

@@ -178,8 +178,9 @@ fn check_all_views_agree(node: &Node, webhook: &Webhook) -> Result<()> {
             ("explain", node.skep(&["explain", "stuck"])?),
             ("the dashboard", curl(&stream)?),
         ] {
+            // The advice is `skep explain`, which does not advise itself.
             ensure!(
-                shown.contains(text) && shown.contains(command),
+                shown.contains(text) && shown.contains(command) == (source != "explain"),
                 "{source} lacks {alert}: {shown}"
             );
         }

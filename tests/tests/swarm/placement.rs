@@ -313,8 +313,9 @@ fn task_stays_with_its_data_or_reports_why(fixture: &Fixture) -> Result<()> {
         fixture,
         "kept",
         "volume placement-kept is on node2, which is drained. Choices: docker node update --availability active node2; \
-         or move the data, which replaces any volume of that name on NODE: skep volume move placement-kept --from node2 --to NODE; \
-         or give up the data and start without it: docker service update --label-add skep.volume.affinity=false \
+         or see which data exists: skep volume choose placement-kept; or if the task must run elsewhere, \
+         move the data, which replaces any volume of that name on NODE: skep volume move placement-kept --from node2 --to NODE; \
+         or if you no longer need the data, start without it: docker service update --label-add skep.volume.affinity=false \
          --label-add skep.volume.affinity.keep=true kept",
     )?;
     swarm::wait_for_replicas(fixture.node(1), "left", "1/1", DEFAULT_TIMEOUT)?;

@@ -69,6 +69,11 @@ pub fn condition(
             .or_else(|| job_is_stuck(state, name, &slots(service_tasks), now))
     };
     let problem = job_waits_for_data(state, service_tasks).or_else(|| is_open.then(in_progress).flatten());
+    // A failure has one id during and after its run, so that it has one silence and one alert.
+    let problem = problem.map(|finding| Finding {
+        id: "cron".to_string(),
+        ..finding
+    });
     let reported = node_findings::of_service(state, service_tasks.service);
     condition.with_findings(problem.into_iter().chain(reported), now)
 }

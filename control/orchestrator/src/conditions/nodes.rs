@@ -29,12 +29,16 @@ pub fn is_down(node: &Node) -> bool {
 
 /// The nodes that have a condition. A user may switch off a drained node if nothing depends on it.
 fn in_service(state: &ClusterState) -> impl Iterator<Item = &Node> {
-    let is_drained = |node: &Node| node.spec.availability() == Availability::Drain;
-    members(state).filter(move |node| !is_down(node) || !is_drained(node) || is_needed(state, node))
+    members(state)
+        .filter(move |node| !is_down(node) || !is_drained(node) || why_needed(state, node).is_some())
 }
 
-/// Whether the swarm depends on a drained node.
-fn is_needed(state: &ClusterState, node: &Node) -> bool {
+fn is_drained(node: &Node) -> bool {
+    node.spec.availability() == Availability::Drain
+}
+
+/// Says why the swarm depends on a drained node. Returns `None` if it does not.
+fn why_needed(state: &ClusterState, node: &Node) -> Option<&'static str> {
     let waits_for_node = |task: &Task| match DataPlacement::for_task(state, task).record {
         Some(data) => data.node_id == node.id,
         None => {
@@ -44,12 +48,21 @@ fn is_needed(state: &ClusterState, node: &Node) -> bool {
     };
     let mut waiting = (state.tasks.marked(By::Waiting)).filter(|task| task.node_id.is_empty());
     // The planners replace an observer or a witness that is down. So one that stays is needed.
-    node.raft_id != 0
-        || node.imported_role.is_some()
-        || (state.floating_ips.values()).any(|address| address.observers.contains(&node.index))
-        || (state.volume_leases.values()).any(|lease| lease.witnesses.contains(&node.id))
-        || (state.volume_replications.values()).any(|replication| replication.to == node.id)
-        || waiting.any(|task| waits_for_node(task))
+    if node.raft_id != 0 {
+        Some("it is a manager")
+    } else if node.imported_role.is_some() {
+        Some("it has not migrated yet")
+    } else if (state.floating_ips.values()).any(|address| address.observers.contains(&node.index)) {
+        Some("a floating IP needs it as an observer")
+    } else if (state.volume_leases.values()).any(|lease| lease.witnesses.contains(&node.id)) {
+        Some("a volume needs it as a witness")
+    } else if (state.volume_replications.values()).any(|replication| replication.to == node.id) {
+        Some("it has a standby copy")
+    } else {
+        waiting
+            .any(|task| waits_for_node(task))
+            .then_some("a task waits for it")
+    }
 }
 
 pub fn nodes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
@@ -70,7 +83,10 @@ pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition
         ),
         NodeState::Down | NodeState::Disconnected => Finding::warning(
             "node-down",
-            format!("node {name} is down"),
+            match is_drained(node).then(|| why_needed(state, node)).flatten() {
+                Some(reason) => format!("node {name} is down; it is drained, but {reason}"),
+                None => format!("node {name} is down"),
+            },
             recovery_advice(state, &node.id),
         ),
         NodeState::Ready => return Condition::working(&node.id, now).with_findings(reported, now),

@@ -148,8 +148,12 @@ pub fn stays_complete(task: &Task) -> bool {
         && restart.is_some_and(|restart| restart != RestartCondition::Any)
 }
 
-/// The log explains a task that has run. The list of tasks explains one that has not.
+/// The log explains a task that has run, and `skep explain` one that waits for a node. The list of tasks explains
+/// the others.
 pub fn advice(service: &str, task: Option<&Task>) -> Advice {
+    if task.is_some_and(|task| task.status.state() == TaskState::Pending) {
+        return Advice::run(format!("skep explain {service}"));
+    }
     if task.is_some_and(stays_complete) {
         return Advice::new(
             "restart its tasks after every exit",

@@ -79,7 +79,7 @@ fn pinned_elsewhere(state: &ClusterState, task: &Task, filters: &TaskFilters, pi
         None => reason(
             format!("the task must first start on {name}, where it ran in Docker Swarm"),
             format!(
-                "let the task run on {name}; or {}",
+                "let the task run on {name}, and see whether it is available: docker node ls; or {}",
                 pinned::give_up_advice(&task.service.name)
             ),
         ),

@@ -1,5 +1,5 @@
-//! Explains why a task waits for the node with its data, and lists the user's choices. A choice that loses
-//! data says so. The more it loses, the later it comes.
+//! Explains why a task waits for the node with its data, and lists the user's choices. The first command is
+//! harmless. A choice that loses data says so, and says when it applies. The more it loses, the later it comes.
 
 use std::collections::BTreeSet;
 
@@ -51,12 +51,21 @@ pub fn choices(
         Filter::Resources => free_resources_advice(state, task, record, node),
         _ => node_advice(state, node),
     };
-    let adopt = (filter == Filter::Constraint).then(|| adopt_advice(state, task, record));
-    let all = adopt
-        .flatten()
-        .into_iter()
-        .chain([first, data_choices(state, task, record, node)]);
-    Vec::from_iter(all).join("; or ")
+    let mut all = vec![first, list_advice(state, record)];
+    if filter == Filter::Constraint {
+        all.extend(adopt_advice(state, task, record));
+    }
+    all.extend(relocation_advice(state, record, node));
+    all.push(give_up_advice(&task.service.name));
+    all.join("; or ")
+}
+
+/// The harmless choice that comes before those that lose data.
+pub fn list_advice(state: &ClusterState, record: &VolumeRecord) -> String {
+    format!(
+        "see which data exists: {}",
+        candidates::list_command(state, record)
+    )
 }
 
 /// Says how the task's node can get the resources for the task. Names the services that share the volume,
@@ -85,33 +94,33 @@ fn node_advice(state: &ClusterState, node: &Node) -> String {
     }
 }
 
-/// Lists the ways to let the task run on another node.
-fn data_choices(state: &ClusterState, task: &Task, record: &VolumeRecord, node: &Node) -> String {
+/// Says how the task can run on another node, with the newest data that is available.
+fn relocation_advice(state: &ClusterState, record: &VolumeRecord, node: &Node) -> Option<String> {
     let name = candidates::node_reference(state, &node.id);
-    let mut choices = Vec::new();
     if state.may_run(&node.id) {
         let volume = &record.name;
-        choices.push(format!(
-            "move the data, which replaces any volume of that name on NODE: skep volume move {volume} --from {name} --to NODE"
-        ));
+        Some(format!(
+            "if the task must run elsewhere, move the data, which replaces any volume of that name on NODE: \
+             skep volume move {volume} --from {name} --to NODE"
+        ))
     } else if lookup::newest_standby(state, record).is_some() {
-        choices.push(format!(
-            "lose the writes since the last sync: skep volume failover --from {name}"
-        ));
+        Some(format!(
+            "if {name} stays off, lose the writes since the last sync: skep volume failover --from {name}"
+        ))
     } else if record.backup.is_some() {
         let volume = candidates::reference(state, record);
-        choices.push(format!(
-            "lose the writes since the last backup: skep volume choose {volume} backup"
-        ));
+        Some(format!(
+            "if {name} is lost for good, lose the writes since the last backup: skep volume choose {volume} backup"
+        ))
+    } else {
+        None
     }
-    choices.push(give_up_advice(&task.service.name));
-    choices.join("; or ")
 }
 
 /// The last choice for a pinned service: to run it as Swarm would.
 pub fn give_up_advice(service: &str) -> String {
     format!(
-        "give up the data and start without it: {}",
+        "if you no longer need the data, start without it: {}",
         unpin_command(service)
     )
 }
@@ -137,7 +146,8 @@ pub fn adopt_advice(state: &ClusterState, task: &Task, record: &VolumeRecord) ->
         _ => "NODE",
     };
     Some(format!(
-        "if {name} has the right data, use that instead: skep volume choose {} node:{name}",
+        "if {name} has the right data, use that, and give up the data on {}: skep volume choose {} node:{name}",
+        record.hostname,
         candidates::reference(state, record)
     ))
 }

@@ -130,7 +130,8 @@ fn stale_volume_with_same_name_cannot_become_valid() {
 #[test]
 fn a_waiting_task_names_its_volume_its_node_and_the_choices() {
     let tasks = after("--volume data", "node down n1;settle;show tasks");
-    let error = "volume data is on n1, which is down. Choices: start n1 again; or give up the data and start without it: \
+    let error = "volume data is on n1, which is down. Choices: start n1 again; or see which data exists: \
+                 skep volume choose data; or if you no longer need the data, start without it: \
                  docker service update --label-add skep.volume.affinity=false --label-add skep.volume.affinity.keep=true db";
     assert!(tasks.contains(error), "{tasks}");
 }
@@ -232,9 +233,10 @@ fn a_deployment_warns_if_a_service_does_not_get_its_volume() {
 }
 
 #[test]
-fn a_constraint_away_from_the_volume_offers_the_other_nodes_data_first() {
+fn a_constraint_away_from_the_volume_offers_the_other_nodes_data_before_a_move() {
     let update = "service update db --constraint node.hostname==n2;settle;show tasks";
     let tasks = after("--volume data", update);
-    let choices = "Choices: if n2 has the right data, use that instead: skep volume choose data node:n2; or ";
+    let choices = "Choices: let the task run on n1; or see which data exists: skep volume choose data; or if n2 has the \
+                   right data, use that, and give up the data on n1: skep volume choose data node:n2; or if the task must";
     assert!(tasks.contains(choices), "{tasks}");
 }

@@ -126,7 +126,8 @@ fn an_unrecorded_volume_is_offered_if_its_name_has_a_record() {
     report_name(&mut world, "n3", "data");
     let away = spec("db", &[("constraint", "node.hostname!=n1")]);
     let warned = warnings(&world.state, &away, world.now).concat();
-    assert!(warned.contains("Choices: if n3 has the right data"), "{warned}");
+    let choices = "Choices: see which data exists: skep volume choose data; or if n3 has the right data";
+    assert!(warned.contains(choices), "{warned}");
     let record = world.state.volumes.values().next().unwrap();
     let all = candidates::list_with_unrecorded(&world.state, record).into_iter();
     assert_eq!(

@@ -120,8 +120,9 @@ fn one_of_two_volumes_is_not_restored_alone() {
     scan(&mut world, "n1", &states, Vec::new());
     assert_eq!(
         restart(&mut world),
-        "volume data is missing on n1, and its backup is from another time than log. Run skep volume choose data CANDIDATE, with one of: \
-         backup (b1, from 1970-01-01 00:16 UTC); empty (no data); node:n1 (keeps log, and starts without data)"
+        "volume data is missing on n1, and its backup is from another time than log. Choices: use one of: \
+         backup (b1, from 1970-01-01 00:16 UTC); empty (no data); node:n1 (keeps log, and starts without data). \
+         See how to choose: skep volume choose data"
     );
     assert_eq!(faults(&world).len(), 1);
     world.now += 2 * 24 * 3600 * SECOND;

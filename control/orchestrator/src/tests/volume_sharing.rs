@@ -143,7 +143,8 @@ fn a_service_that_does_not_fit_beside_its_volume_waits_and_displaces_nothing() {
     ];
     let tasks = shown_after(&commands, "tasks");
     let error = "volume data is on n1, which lacks the resources that the task reserves. Choices: reserve less for \
-                 db or dump, or for other tasks on n1; or move the data, which replaces any volume of that name on NODE: \
+                 db or dump, or for other tasks on n1; or see which data exists: skep volume choose data; \
+                 or if the task must run elsewhere, move the data, which replaces any volume of that name on NODE: \
                  skep volume move data --from n1";
     assert!(tasks.contains(error), "{tasks}");
     for restart in [

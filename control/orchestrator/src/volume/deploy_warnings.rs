@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use crate::placement_labels::SHARED_LABEL;
-use crate::scheduler::pinned::{adopt_advice, give_up_advice};
+use crate::scheduler::pinned::{adopt_advice, give_up_advice, list_advice};
 use crate::state::*;
 use crate::volume_data::records::lookup::{self, Affinity, LocalMount};
 use crate::volume_data::records::pins::{self, Conflict};
@@ -100,7 +100,9 @@ fn waits(state: &ClusterState, task: &Task) -> Option<String> {
     };
     let adopt = (!pins::is_split(state, &records)).then(|| adopt_advice(state, task, first));
     Some(format!(
-        "{problem}. The task waits. Choices: {}run 'skep volume move', which replaces any volume of that name on the target; or {}",
+        "{problem}. The task waits. Choices: {}; or {}if the task must run elsewhere, run 'skep volume move', \
+         which replaces any volume of that name on the target; or {}",
+        list_advice(state, first),
         adopt.flatten().map(|advice| advice + "; or ").unwrap_or_default(),
         give_up_advice(name)
     ))

@@ -187,7 +187,7 @@ impl Fixture {
         self.stop_services()?;
         home.engine(&["volume", "rm", "one"])?.ok()?;
         self.deploy("node.role==worker")?;
-        let advice = "skep volume choose one CANDIDATE, with one of: backup (";
+        let advice = "use one of: backup (";
         wait_for_text(advice, || docker(self.manager(), "service ps --no-trunc db"))?;
         wait_for_text(advice, || status(self.manager()))?;
         refusal(

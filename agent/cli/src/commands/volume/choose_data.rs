@@ -24,7 +24,7 @@ pub struct ChooseOptions {
 
 pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     let reference = options.volume.trim_end_matches('/').to_string();
-    let volume = request(DescribeVolume(reference)).await?;
+    let volume = request(DescribeVolume(reference.clone())).await?;
     if let Some(problem) = &volume.problem {
         say!("Tasks wait: {problem}.");
     }
@@ -34,6 +34,8 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
             volume.name,
             volume.candidates.join("\n  ")
         );
+        say!("A choice gives up the other data, also that of a node that is down.");
+        say!("If you know which data is right: skep volume choose {reference} CANDIDATE");
         return Ok(());
     };
     let choice = match candidate.split_once(':') {

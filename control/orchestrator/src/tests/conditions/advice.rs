@@ -72,6 +72,21 @@ fn the_log_is_advised_only_for_a_task_that_has_run() {
 }
 
 #[test]
+fn a_task_without_a_node_leads_to_the_reason_of_each_node() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 1 --constraint node.labels.x==y;settle");
+    assert_eq!(swarm.commands(), ["skep explain web"]);
+    let state = &swarm.world.state;
+    let explained = crate::explain::service(state, state.service_named("web").unwrap(), swarm.world.now);
+    assert!(
+        explained
+            .iter()
+            .all(|entry| entry.advice.command != "skep explain web")
+    );
+    assert!(explained.iter().any(|entry| !entry.nodes.is_empty()));
+}
+
+#[test]
 fn a_task_at_its_memory_limit_is_not_explained_by_its_log() {
     let mut swarm = Swarm::new();
     swarm.run("service create web --replicas 1 --restart none;settle;advance 1;task web.1 failed;settle");

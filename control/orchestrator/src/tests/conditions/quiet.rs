@@ -32,7 +32,14 @@ fn a_drained_node_may_be_off_unless_it_is_needed() {
         let mut swarm = Swarm::new();
         prepare(&mut swarm);
         swarm.run("node drain n1;settle;node down n1;plan");
-        swarm.texts().contains(&"node n1 is down".to_string())
+        let mut texts = swarm.texts().into_iter();
+        let text = texts.find(|text| text.starts_with("node n1 is down"));
+        assert!(
+            text.as_ref()
+                .is_none_or(|text| text.contains("; it is drained, but ")),
+            "{text:?}"
+        );
+        text.is_some()
     };
     assert!(!is_reported(|s| s.run("service create web --replicas 2;settle")));
     assert!(is_reported(|s| s.node("n1").raft_id = 2), "a manager");

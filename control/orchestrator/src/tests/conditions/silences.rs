@@ -108,3 +108,14 @@ fn expired_silences_make_room_for_new_ones() {
     assert_eq!(swarm.silence("service", "web", None), None);
     assert_eq!(swarm.world.state.cluster.as_ref().unwrap().silences.len(), 1);
 }
+
+#[test]
+fn one_silence_covers_a_cron_job_during_and_after_its_run() {
+    let mut swarm = Swarm::new();
+    swarm.silence("cron", "each", None);
+    swarm.run("node drain n1;service create each --global-job --cron 0_0_1_1_* --restart none;settle");
+    swarm.run("service run each;settle");
+    assert_eq!(swarm.assessed(), "(cron each)");
+    swarm.run("node active n1;settle;task each.n1 failed;settle");
+    assert_eq!(swarm.assessed(), "(cron each)");
+}

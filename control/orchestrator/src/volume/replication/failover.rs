@@ -88,11 +88,10 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
         let is_stuck = replications.all(|replication| propose(state, node_id, &replication.volumes).is_err());
         let record = volumes_on(state, node_id).find(|record| first.volumes.contains(&record.name));
         if let Some(record) = record.filter(|_| is_stuck && !state.may_run(node_id)) {
-            let command = candidates::choose_command(&VolumeGroup::for_volume(state, record), record, None);
-            return format!(
-                "start {name} again, or let the standby node take the tasks; or, if its data is lost for good: {command}"
-            )
-            .into();
+            let lead = format!(
+                "start {name} again, or let the standby node take the tasks; or, if its data is lost for good, "
+            );
+            return candidates::choice_advice(&lead, &VolumeGroup::for_volume(state, record), record, None);
         }
         let explanation = format!("start {name} again; see how old the standby copy is");
         return Advice::new(explanation, "skep volume replication status").or_last_resort(

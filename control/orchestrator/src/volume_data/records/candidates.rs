@@ -181,11 +181,11 @@ pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> S
     }
 }
 
-/// Says how to unblock the tasks. The advice has no command if the user must choose between candidates.
+/// Says how to unblock the tasks.
 pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: Option<Timestamp>) -> Advice {
     let state = group.state;
     match reason {
-        Reason::Split(other) if !state.may_run(&other.node_id) => choose_command(group, other, now).into(),
+        Reason::Split(other) if !state.may_run(&other.node_id) => choice_advice("", group, other, now),
         Reason::Split(other) if state.may_run(&record.node_id) && !record.state().is_unavailable() => {
             let [from, to] = [record, other].map(|record| node_reference(state, &record.node_id));
             Advice::run(format!(
@@ -198,13 +198,12 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
             "the backup",
             format!("skep volume choose {} empty", reference(state, record)),
         ),
-        _ if may_return(state, record, reason) => format!(
-            "mount the disk, and restart Docker on {}; or, if the data is lost: {}",
-            record.hostname,
-            choose_command(group, record, now)
-        )
-        .into(),
-        _ => choose_command(group, record, now).into(),
+        _ if may_return(state, record, reason) => {
+            let host = &record.hostname;
+            let lead = format!("mount the disk, and restart Docker on {host}; or, if the data is lost, ");
+            choice_advice(&lead, group, record, now)
+        }
+        _ => choice_advice("", group, record, now),
     }
 }
 
@@ -222,8 +221,19 @@ pub fn choose_node_command(state: &ClusterState, record: &VolumeRecord, node_id:
     )
 }
 
-/// Returns the `skep volume choose` command for the volume, with all candidates.
-pub fn choose_command(group: &VolumeGroup, record: &VolumeRecord, now: Option<Timestamp>) -> String {
+/// Returns the command that lists the volume's candidates, and changes nothing.
+pub fn list_command(state: &ClusterState, record: &VolumeRecord) -> String {
+    format!("skep volume choose {}", reference(state, record))
+}
+
+/// Names all candidates after the text `lead`. The command only lists them, because each choice gives up the
+/// other data.
+pub fn choice_advice(
+    lead: &str,
+    group: &VolumeGroup,
+    record: &VolumeRecord,
+    now: Option<Timestamp>,
+) -> Advice {
     let state = group.state;
     let mut candidates = list(state, record);
     let is_intact = |other: &&&VolumeRecord| {
@@ -247,20 +257,12 @@ pub fn choose_command(group: &VolumeGroup, record: &VolumeRecord, now: Option<Ti
         .iter()
         .map(|candidate| candidate.describe(now))
         .collect();
-    format!(
-        "skep volume choose {} CANDIDATE, with one of: {}",
-        reference(state, record),
-        candidates.join("; ")
-    )
+    let explanation = format!("{lead}use one of: {}. See how to choose", candidates.join("; "));
+    Advice::new(explanation, list_command(state, record))
 }
 
 /// Returns the error message of a waiting task.
 pub fn error(group: &VolumeGroup, record: &VolumeRecord, reason: Reason) -> String {
     let problem = problem(group.state, record, reason);
-    let lead = if may_return(group.state, record, reason) {
-        "Choices:"
-    } else {
-        "Run"
-    };
-    format!("{problem}. {lead} {}", advice(group, record, reason, None))
+    format!("{problem}. Choices: {}", advice(group, record, reason, None))
 }
