@@ -186,6 +186,8 @@ fn wrong_clock(manager: &Node, worker: &Node, webhook: &Webhook) -> Result<()> {
         error.contains("The swarm has: ") && error.contains("clock node3"),
         "{error}"
     );
+    let check = |node: &Node| node.skep_output(&["status", "--check"]);
+    check(manager)?.refused()?;
 
     run(manager, "skep silence add clock node3 --for 1h")?;
     for node in [manager, worker] {
@@ -193,6 +195,9 @@ fn wrong_clock(manager: &Node, worker: &Node, webhook: &Webhook) -> Result<()> {
         let status = run(node, "skep status")?;
         ensure!(status.contains("silenced: clock node3"), "{status}");
     }
+    check(manager)?.ok()?;
+    let error = check(worker)?.refused()?;
+    ensure!(error.contains("only a manager knows"), "{error}");
     let report = doctor()?;
     let is_silenced = report.contains(&format!("silenced clock: {TEXT}"));
     ensure!(is_silenced && !report.contains("error clock"), "{report}");

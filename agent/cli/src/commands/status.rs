@@ -4,14 +4,14 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use skep_client::endpoint::Endpoint;
 use skep_client::output::Format;
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_migrate_common::port_forwarding::{self, redeploy_check};
 use skep_model::StringEnum;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, Health};
 use skep_model::api::status::{Count, Status, SwarmStatus};
 
 use super::json;
@@ -26,6 +26,9 @@ pub struct Options {
     /// Also list this node's tasks, the other nodes, and all problems
     #[arg(short, long)]
     pub all: bool,
+    /// Exit with 1 unless the swarm is healthy. Silenced findings do not count. Needs a manager
+    #[arg(long)]
+    pub check: bool,
     /// Print a table, or one JSON document
     #[arg(long, value_enum, default_value_t = Format::Table)]
     pub format: Format,
@@ -34,7 +37,7 @@ pub struct Options {
 }
 
 /// # Errors
-/// Fails if the agent is unreachable.
+/// Fails if the agent is unreachable. With `--check`, also fails unless the swarm is known to be healthy.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let status: Status = match skep_client::get("/skep/status").await {
         Ok(status) => status,
@@ -48,7 +51,22 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         .print(json::Status::from(status), || match options.all {
             true => format!("{}\n\n{}", format_summary(status, usize::MAX), details(status)),
             false => format_summary(status, MAX_LINES),
-        })
+        })?;
+    if options.check {
+        ensure_healthy(status)?;
+    }
+    Ok(())
+}
+
+/// Fails on a node without a manager, because its `healthy` says nothing about the swarm.
+fn ensure_healthy(status: &Status) -> anyhow::Result<()> {
+    let health = status.health;
+    ensure!(health == Health::Healthy, "the status is {}", health.as_str());
+    ensure!(
+        status.overview.is_some(),
+        "only a manager knows whether the swarm is healthy: run this command on one"
+    );
+    Ok(())
 }
 
 /// Replaces the connection `error` with an explanation if the Docker Engine is in Swarm mode, because the
@@ -297,6 +315,23 @@ mod tests {
             "versions Skep 0.2.0 at feature level 2, Docker 28.0.1",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn only_a_healthy_manager_passes_the_check() {
+        let warning = |id| Finding::warning(id, "", "");
+        for finding in [
+            warning("node-down"),
+            warning("unknown"),
+            Finding::error("service", "", ""),
+        ] {
+            assert!(ensure_healthy(&response(&[finding])).is_err());
+        }
+        let mut status = response(&[]);
+        status.silenced = vec![warning("node-down")];
+        ensure_healthy(&status).unwrap();
+        status.overview = None;
+        assert!(ensure_healthy(&status).is_err());
     }
 
     #[test]
