@@ -38,13 +38,13 @@ mod tests {
 
     #[test]
     fn a_service_has_the_worst_health_of_its_parts() {
-        let failing = |object| Condition::failing(object, Finding::error("id", "text", ""), 0);
+        let failing = |object| Condition::failing(object, Finding::error("id", "text", ""));
         let conditions = [
-            ("service", Condition::working("web", 0)),
+            ("service", Condition::working("web")),
             ("route", failing("web")),
             ("published-port", failing("mail:25/tcp")),
             ("service", Condition::starting("mail")),
-            ("service", Condition::working("db", 0)),
+            ("service", Condition::working("db")),
             ("volume", failing("db")),
         ];
         let conditions = conditions.map(|(kind, condition)| Condition {

@@ -131,10 +131,10 @@ mod tests {
         let status = Status {
             findings: vec![finding("node-down"), finding("service")],
             conditions: vec![
-                Condition::failing("id1", finding("node-down"), 0),
-                Condition::failing("db", finding("service"), 0),
-                Condition::working("web", 0),
-                Condition::working("", 0),
+                Condition::failing("id1", finding("node-down")),
+                Condition::failing("db", finding("service")),
+                Condition::working("web"),
+                Condition::working(""),
             ],
             ..Status::default()
         };

@@ -1,11 +1,10 @@
-//! The condition of an object that a user has declared: whether it works, and how old the evidence for that
-//! is. `control/orchestrator/src/conditions.rs` computes the conditions.
+//! The condition of an object that a user has declared: whether it works.
+//! `control/orchestrator/src/conditions.rs` computes the conditions.
 
 use serde::{Deserialize, Serialize};
 
 use super::advice::Advice;
 use super::finding::Finding;
-use crate::time::{SECOND, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
@@ -15,8 +14,6 @@ pub struct Condition {
     pub object: String,
     #[serde(flatten)]
     pub state: State,
-    /// The time of the evidence in Unix seconds. `None` if there is no evidence.
-    pub evidence_at: Option<i64>,
     #[serde(skip)]
     pub reporting: Reporting,
     /// A number that changes whenever the swarm makes progress with the object. Progress delays an alert.
@@ -64,29 +61,28 @@ impl State {
 
 impl Condition {
     /// The kind is left empty, for the caller that knows it.
-    fn new(object: &str, state: State, evidence_at: Option<Timestamp>) -> Condition {
+    fn new(object: &str, state: State) -> Condition {
         Condition {
             kind: String::new(),
             object: object.to_string(),
             state,
-            evidence_at: evidence_at.map(|at| at / SECOND),
             reporting: Reporting::Everywhere,
             progress: 0,
         }
     }
 
-    /// An object counts as working only with evidence, so its time is required.
-    pub fn working(object: &str, evidence_at: Timestamp) -> Condition {
-        Condition::new(object, State::Working, Some(evidence_at))
+    /// An object counts as working only with evidence.
+    pub fn working(object: &str) -> Condition {
+        Condition::new(object, State::Working)
     }
 
     pub fn starting(object: &str) -> Condition {
-        Condition::new(object, State::Starting, None)
+        Condition::new(object, State::Starting)
     }
 
-    pub fn failing(object: &str, finding: Finding, evidence_at: Timestamp) -> Condition {
+    pub fn failing(object: &str, finding: Finding) -> Condition {
         let findings = vec![finding];
-        Condition::new(object, State::Failing { findings }, Some(evidence_at))
+        Condition::new(object, State::Failing { findings })
     }
 
     pub fn unknown(object: &str, reason: impl Into<String>, advice: impl Into<Advice>) -> Condition {
@@ -94,7 +90,7 @@ impl Condition {
             reason: reason.into(),
             advice: advice.into(),
         };
-        Condition::new(object, state, None)
+        Condition::new(object, state)
     }
 
     /// The condition of an object that is unknown because of another object, which reports the problem.
@@ -103,7 +99,7 @@ impl Condition {
     }
 
     /// Adds findings. If there are any, the object is failing.
-    pub fn with_findings(self, new: impl IntoIterator<Item = Finding>, now: Timestamp) -> Condition {
+    pub fn with_findings(self, new: impl IntoIterator<Item = Finding>) -> Condition {
         let new = Vec::from_iter(new);
         if new.is_empty() {
             return self;
@@ -114,7 +110,7 @@ impl Condition {
         };
         Condition {
             progress: self.progress,
-            ..Condition::new(&self.object, State::Failing { findings }, Some(now))
+            ..Condition::new(&self.object, State::Failing { findings })
         }
     }
 

@@ -19,7 +19,7 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
     let Some(repository) = &state.backup_repository else {
         let specs = state.services.values().map(|service| &service.spec);
-        return specs.filter_map(|spec| without_repository(spec, now)).collect();
+        return specs.filter_map(without_repository).collect();
     };
     let mut all = Vec::new();
     for node in members(state) {
@@ -28,12 +28,12 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         }
     }
     let problems = [password_is_unconfirmed(repository), prune_failed(repository)];
-    all.push(Condition::working("swarm", now).with_findings(problems.into_iter().flatten(), now));
+    all.push(Condition::working("swarm").with_findings(problems.into_iter().flatten()));
     all
 }
 
 /// Reports a service whose label asks for backups.
-fn without_repository(spec: &ServiceSpec, now: Timestamp) -> Option<Condition> {
+fn without_repository(spec: &ServiceSpec) -> Option<Condition> {
     let value = spec.labels.get(BACKUP).filter(|value| *value != OFF)?;
     let name = &spec.name;
     let text = format!("service {name} has the label {BACKUP}={value}, but there is no backup repository");
@@ -44,7 +44,6 @@ fn without_repository(spec: &ServiceSpec, now: Timestamp) -> Option<Condition> {
     Some(Condition::failing(
         name,
         Finding::warning("volume-backup", text, advice),
-        now,
     ))
 }
 
@@ -80,7 +79,7 @@ fn of_group(
             record.backup_error
         ),
         (None, _) if is_late => format!("the backup of {volumes} on {name} is late"),
-        (None, Some(at)) => return Some(Condition::working(&object, at)),
+        (None, Some(_)) => return Some(Condition::working(&object)),
         (None, None) => return Some(Condition::starting(&object)),
     };
     let text = match newest {
@@ -100,7 +99,6 @@ fn of_group(
     Some(Condition::failing(
         &object,
         Finding::warning("volume-backup", text, advice),
-        now,
     ))
 }
 

@@ -40,7 +40,7 @@ pub fn condition(
     let name = &spec.name;
     if let Err(error) = settings(&swarm_labels(state), &spec.labels) {
         let text = format!("service {name} never runs: {error}");
-        return Condition::failing(name, Finding::warning("cron", text, "fix the label"), now);
+        return Condition::failing(name, Finding::warning("cron", text, "fix the label"));
     }
     // A missed time needs no catching up after a later time was handled, or while a run is in progress.
     let is_idle = status.running().next().is_none();
@@ -52,13 +52,10 @@ pub fn condition(
     let results: Vec<&Run> = status.runs.iter().rev().filter(has_result).collect();
     let condition = match results.first() {
         None => Condition::starting(name),
-        Some(last) => {
-            let at = last.ended_at.unwrap_or(last.tick);
-            match bad_result(service_tasks, &results) {
-                Some(finding) => Condition::failing(name, finding, at),
-                None => Condition::working(name, at),
-            }
-        }
+        Some(_) => match bad_result(service_tasks, &results) {
+            Some(finding) => Condition::failing(name, finding),
+            None => Condition::working(name),
+        },
     };
     // A run in progress is checked only if the earlier runs have caused no finding.
     let is_open = condition.is_healthy() && !is_idle;
@@ -75,7 +72,7 @@ pub fn condition(
         ..finding
     });
     let reported = node_findings::of_service(state, service_tasks.service);
-    condition.with_findings(problem.into_iter().chain(reported), now)
+    condition.with_findings(problem.into_iter().chain(reported))
 }
 
 /// `results` holds the runs that have a result, newest first.

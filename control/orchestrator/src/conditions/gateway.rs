@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use skep_model::NodeState;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::Finding;
-use skep_model::{NodeState, Timestamp};
 
 use super::backends::{without_gateway_task, without_task};
 use super::evidence::{Certificate, Evidence};
@@ -42,10 +42,10 @@ pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
                 object: service.clone(),
                 ..cause
             },
-            _ => Condition::working(service, now).with_findings(unreachable.remove(service).or(finding), now),
+            _ => Condition::working(service).with_findings(unreachable.remove(service).or(finding)),
         }
     });
-    all.chain(routes_without_gateway(state, now)).collect()
+    all.chain(routes_without_gateway(state)).collect()
 }
 
 /// Reports the services to which a gateway cannot send requests, by name. Such a service may have no router of its
@@ -75,7 +75,7 @@ fn unreachable_services(state: &ClusterState) -> BTreeMap<&String, Finding> {
     findings.collect()
 }
 
-fn routes_without_gateway(state: &ClusterState, now: Timestamp) -> Vec<Condition> {
+fn routes_without_gateway(state: &ClusterState) -> Vec<Condition> {
     if gateway(state).is_some() {
         return Vec::new();
     }
@@ -86,23 +86,21 @@ fn routes_without_gateway(state: &ClusterState, now: Timestamp) -> Vec<Condition
             "remove its skep.http labels; or start the gateway, which publishes ports 80 and 443",
             "skep gateway on",
         );
-        Condition::failing(&spec.name, Finding::warning("gateway-route", text, advice), now)
+        Condition::failing(&spec.name, Finding::warning("gateway-route", text, advice))
     });
     all.collect()
 }
 
 pub fn certificates(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let now = evidence.time();
     let stored = evidence.certificates.iter().map(|(names, certificate)| {
-        Condition::working(&certificate.name, now)
-            .with_findings(expires(names, certificate, evidence.now), now)
+        Condition::working(&certificate.name).with_findings(expires(names, certificate, evidence.now))
     });
     let ordered = evidence.first_orders.iter().map(|(names, error)| {
         let finding = error.as_ref().map(|error| {
             let text = format!("there is no certificate for {names}, and ordering one fails: {error}");
             Finding::warning("gateway-certificate", text, Advice::run(LIST_CERTIFICATES))
         });
-        Condition::starting(names).with_findings(finding, now)
+        Condition::starting(names).with_findings(finding)
     });
     stored.chain(ordered).collect()
 }

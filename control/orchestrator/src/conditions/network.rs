@@ -39,7 +39,7 @@ impl<'a> Enforcement<'a> {
             now,
         };
         for node in members(state).filter(|node| !nodes::is_down(node)) {
-            if matches!(nodes::condition(state, node, now).state, State::Unknown { .. }) {
+            if matches!(nodes::condition(state, node).state, State::Unknown { .. }) {
                 found.silent = Some(node);
             } else if let Some(description) = &node.description
                 && let Some(unenforced) = &description.unenforced
@@ -65,7 +65,7 @@ impl<'a> Enforcement<'a> {
                 let text = format!("{object} does not work on node {name}");
                 let advice = Advice::new(format!("find the cause on {name}"), "sudo skep doctor");
                 let finding = Finding::error("node", text, advice);
-                Condition::failing(object, finding, self.now).reported(match is_silenced(node) {
+                Condition::failing(object, finding).reported(match is_silenced(node) {
                     true => Reporting::Everywhere,
                     false => Reporting::ByCause,
                 })
@@ -73,7 +73,7 @@ impl<'a> Enforcement<'a> {
             (None, Some(node)) => {
                 Condition::unknown_because(object, format!("node {} does not confirm it", node_name(node)))
             }
-            (None, None) => Condition::working(object, self.now),
+            (None, None) => Condition::working(object),
         }
     }
 }
@@ -104,7 +104,7 @@ pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Conditi
                     ..condition.clone()
                 },
                 (None, Some(finding)) => {
-                    Condition::failing(&object, finding.clone(), now).reported(Reporting::ByCause)
+                    Condition::failing(&object, finding.clone()).reported(Reporting::ByCause)
                 }
                 (None, None) => enforcement.condition(&object, |unenforced| unenforced.has_port(port)),
             };
@@ -112,7 +112,7 @@ pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Conditi
             match &dropped {
                 // Only the first port reports the finding, because it is the same for all of them.
                 Some(finding) if port.publish_mode() == PublishMode::Ingress && !is_failing => {
-                    Condition::failing(&object, finding.clone(), now)
+                    Condition::failing(&object, finding.clone())
                         .reported(std::mem::replace(&mut reporting, Reporting::ByCause))
                 }
                 _ => condition,
@@ -177,13 +177,13 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
             // The provider's response reaches this manager only through a leader.
             return Condition::unknown_because(&ip, "this manager has no leader");
         }
-        return Condition::working(&ip, now)
-            .with_findings(holder.lacks_majority.then(|| no_majority(&ip, node)), now)
-            .with_findings(node.and_then(|node| second_host(address, &ip, node)), now)
-            .with_findings(provider_failed(state, address, holder.node), now);
+        return Condition::working(&ip)
+            .with_findings(holder.lacks_majority.then(|| no_majority(&ip, node)))
+            .with_findings(node.and_then(|node| second_host(address, &ip, node)))
+            .with_findings(provider_failed(state, address, holder.node));
     }
     if evidence.floating_ip_conflicts.contains(&address.index) {
-        return Condition::failing(&ip, conflict(address, &ip), now);
+        return Condition::failing(&ip, conflict(address, &ip));
     }
     if evidence.is_stale {
         // This manager may be cut off from a majority that holds the address.
@@ -207,7 +207,7 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
         text,
         Advice::new(explanation, "skep floating-ip ls"),
     );
-    Condition::failing(&ip, finding, now)
+    Condition::failing(&ip, finding)
 }
 
 fn conflict(address: &FloatingIp, ip: &str) -> Finding {

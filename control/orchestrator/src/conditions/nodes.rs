@@ -65,14 +65,12 @@ fn why_needed(state: &ClusterState, node: &Node) -> Option<&'static str> {
     }
 }
 
-pub fn nodes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let now = evidence.time();
-    let all =
-        in_service(state).map(|node| condition(state, node, now).with_findings(claims::refused(node), now));
+pub fn nodes(state: &ClusterState, _: &Evidence) -> Vec<Condition> {
+    let all = in_service(state).map(|node| condition(state, node).with_findings(claims::refused(node)));
     all.collect()
 }
 
-pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition {
+pub fn condition(state: &ClusterState, node: &Node) -> Condition {
     let name = node_name(node);
     let reported = node_findings::of_node(node);
     let finding = match node.state() {
@@ -89,8 +87,8 @@ pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition
             },
             recovery_advice(state, &node.id),
         ),
-        NodeState::Ready => return Condition::working(&node.id, now).with_findings(reported, now),
-        _ if !reported.is_empty() => return Condition::starting(&node.id).with_findings(reported, now),
+        NodeState::Ready => return Condition::working(&node.id).with_findings(reported),
+        _ if !reported.is_empty() => return Condition::starting(&node.id).with_findings(reported),
         // `abandoned_joins.rs` removes a node that stays in this state.
         NodeState::Unknown if !node.had_session => return Condition::starting(&node.id),
         NodeState::Unknown => {
@@ -102,21 +100,20 @@ pub fn condition(state: &ClusterState, node: &Node, now: Timestamp) -> Condition
             return Condition::unknown(&node.id, reason, advice);
         }
     };
-    Condition::failing(&node.id, finding, node.down_since.unwrap_or(now))
+    Condition::failing(&node.id, finding)
 }
 
-pub fn disks(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let now = evidence.time();
+pub fn disks(state: &ClusterState, _: &Evidence) -> Vec<Condition> {
     let of_node = |node: &Node| {
         let name = node_name(node);
         let condition = match node.state() {
-            NodeState::Ready => Condition::working(&node.id, now),
+            NodeState::Ready => Condition::working(&node.id),
             NodeState::Unknown if !node.had_session => Condition::starting(&node.id),
             _ => Condition::unknown_because(&node.id, format!("node {name} is not ready")),
         };
         let description = node.description.as_ref().filter(|_| !is_down(node));
         let full = description.and_then(|description| description.full_disk.as_ref());
-        condition.with_findings(full.map(|disk| disk_finding(name, disk)), now)
+        condition.with_findings(full.map(|disk| disk_finding(name, disk)))
     };
     in_service(state).map(of_node).collect()
 }
@@ -153,7 +150,7 @@ pub fn managers(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         let reason = "this manager has no leader, so its facts about the swarm may be out of date";
         return vec![match evidence.is_stale {
             true => Condition::unknown("", reason, "if this lasts, ask another manager"),
-            false => Condition::working("", evidence.time()),
+            false => Condition::working(""),
         }];
     }
     let silent = swarm_summary::managers(state).filter(|node| !reachable.contains(&node.raft_id));
@@ -168,5 +165,5 @@ pub fn managers(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         false => Reporting::Everywhere,
     };
     let finding = Finding::warning("managers", text, advice);
-    vec![Condition::failing("", finding, evidence.time()).reported(reporting)]
+    vec![Condition::failing("", finding).reported(reporting)]
 }

@@ -49,10 +49,10 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
                 let cause = format!("node {} is down", state.name_of_node(group.node_id));
                 Condition::unknown_because(&object, cause)
             }
-            Some(at) => Condition::working(&object, at),
+            Some(_) => Condition::working(&object),
             None => Condition::starting(&object),
         };
-        all.push(condition.with_findings(findings, now));
+        all.push(condition.with_findings(findings));
     }
     for (name, volume_move) in failover::retained_data(state)
         .filter(|(_, volume_move)| now - volume_move.meta.updated_at < RETAINED_NOTICE_PERIOD)
@@ -69,7 +69,7 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
             format!("skep volume rm {name}"),
         );
         let finding = Finding::warning("volume-retained", text, advice);
-        all.push(Condition::failing(&format!("{from}/{name}"), finding, now));
+        all.push(Condition::failing(&format!("{from}/{name}"), finding));
     }
     all
 }

@@ -41,22 +41,21 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
             .or_else(|| job_is_stuck(state, name, &slots, now))
             .or_else(|| job_has_no_node(state, service_tasks))
             .or_else(|| job_no_longer_serves(service_tasks));
-        confirm(state, name, &slots, now).with_findings(problem.or(crash), now)
+        confirm(state, name, &slots).with_findings(problem.or(crash))
     } else if service_tasks.status.running_tasks < service_tasks.expected_tasks() {
         let problem = waits_for_duplicate(state, service_tasks)
             .or_else(|| lacks_tasks(state, service_tasks, &slots, now));
-        Condition::starting(name).with_findings(problem, now)
+        Condition::starting(name).with_findings(problem)
     } else {
         let problem = crash.or_else(|| is_not_restarted(state, service_tasks, &slots, now));
-        confirm(state, name, &slots, now)
-            .with_findings(problem.or_else(|| update_waits(name, &slots, now)), now)
+        confirm(state, name, &slots).with_findings(problem.or_else(|| update_waits(name, &slots, now)))
     };
     Condition {
         progress: service_tasks.replaced().map_or(0, |count| 1 + count),
         ..condition
-            .with_findings(has_paused_task(state, service_tasks), now)
-            .with_findings(update_failed(state, service_tasks), now)
-            .with_findings(node_findings::of_service(state, service_tasks.service), now)
+            .with_findings(has_paused_task(state, service_tasks))
+            .with_findings(update_failed(state, service_tasks))
+            .with_findings(node_findings::of_service(state, service_tasks.service))
     }
 }
 
@@ -87,13 +86,13 @@ pub fn has_paused_task(state: &ClusterState, service_tasks: &ServiceTasks) -> Op
 }
 
 /// A task is known to run only while its node is ready.
-fn confirm(state: &ClusterState, name: &str, slots: &[Slot], now: Timestamp) -> Condition {
+fn confirm(state: &ClusterState, name: &str, slots: &[Slot]) -> Condition {
     let mut nodes = slots
         .iter()
         .filter_map(|slot| state.nodes.get(&slot.running()?.node_id));
     match nodes.find(|node| node.state() != NodeState::Ready) {
         Some(node) => Condition::unknown_because(name, format!("node {} is not ready", node_name(node))),
-        None => Condition::working(name, now),
+        None => Condition::working(name),
     }
 }
 

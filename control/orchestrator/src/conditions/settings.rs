@@ -15,19 +15,18 @@ const LEVEL_NOTICE_SECS: i64 = 2 * 24 * 3600;
 
 /// The swarm always has a condition. Another object has one only if a label, name or address has no effect.
 pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let now = evidence.time();
-    let swarm = Condition::working("swarm", now).with_findings(level_raise_is_near(state, evidence), now);
+    let swarm = Condition::working("swarm").with_findings(level_raise_is_near(state, evidence));
     let labels = labels::stored_warnings(state)
         .into_iter()
         .map(|(object, warning)| {
             let finding =
                 Finding::warning("label", format!("{object}: {warning}"), "fix or remove the label");
-            Condition::failing(&object, finding, now)
+            Condition::failing(&object, finding)
         });
     let ignored = claims::taken_names(state)
         .into_iter()
         .chain(claims::excluded_proxy(state))
-        .map(|(object, finding)| Condition::failing(&object, finding, now).reported(Reporting::WithoutAlert));
+        .map(|(object, finding)| Condition::failing(&object, finding).reported(Reporting::WithoutAlert));
     [swarm].into_iter().chain(labels).chain(ignored).collect()
 }
 
@@ -55,7 +54,6 @@ fn level_raise_is_near(state: &ClusterState, evidence: &Evidence) -> Option<Find
 ///
 /// A broken alert channel triggers no alert, because that alert could not be delivered.
 pub fn alert_channel(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
-    let now = evidence.time();
     let channels = evidence.alert_channel.iter().map(|channel| {
         let finding = channel.error.as_ref().map(|error| {
             let text = format!("alerts cannot be sent to {}: {error}", channel.server);
@@ -63,12 +61,10 @@ pub fn alert_channel(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
             Finding::warning("alerts", text, Advice::new(explanation, "skep alert test"))
         });
         let condition = match channel.delivered_at {
-            Some(at) => Condition::working("", at.saturating_mul(SECOND)),
+            Some(_) => Condition::working(""),
             None => Condition::starting(""),
         };
-        condition
-            .with_findings(finding, now)
-            .reported(Reporting::WithoutAlert)
+        condition.with_findings(finding).reported(Reporting::WithoutAlert)
     });
     channels.collect()
 }

@@ -32,15 +32,15 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
             let object = object_name(record);
             let condition = match is_down(node) {
                 true => Condition::unknown_because(&object, format!("node {} is down", record.hostname)),
-                false => Condition::working(&object, now),
+                false => Condition::working(&object),
             };
             all.insert(object, condition);
         }
     }
     for (object, finding) in find(state, now) {
         let condition = match all.remove(&object) {
-            Some(condition) => condition.with_findings([finding], now),
-            None => Condition::failing(&object, finding, now),
+            Some(condition) => condition.with_findings([finding]),
+            None => Condition::failing(&object, finding),
         };
         all.insert(object, condition);
     }
