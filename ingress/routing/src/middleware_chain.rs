@@ -3,8 +3,9 @@
 use std::slice;
 use std::sync::Arc;
 
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, StatusCode, Uri};
 
+use super::feed::Host;
 use super::middlewares::context::{Flow, Middleware, RequestContext, RequestState, ResponseContext, Uptime};
 use super::path;
 use super::request::{self, Reply, Request, RequestChanges, ResponseChanges, Subrequest, Subresponse};
@@ -61,6 +62,13 @@ impl Chain {
             chain: self.clone(),
             ..ChainRun::default()
         }
+    }
+
+    /// See [`Middleware::auth_service`].
+    pub(crate) fn auth_services(&self) -> impl Iterator<Item = (&Uri, &Host)> {
+        self.middlewares
+            .iter()
+            .filter_map(|middleware| middleware.auth_service())
     }
 
     /// Whether the chain restricts which clients may pass.

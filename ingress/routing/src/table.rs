@@ -154,12 +154,13 @@ impl Table {
         self.targets.get(key)
     }
 
-    /// Returns this table's version of the target of `router`, which comes from an earlier table. Returns
-    /// `None` if the router is gone or now has another target.
-    pub fn current_target(&self, router: &Router) -> Option<&Arc<Target>> {
-        let same_name = self.routers.get(&router.name)?;
-        let mut targets = same_name.iter().map(|other| &other.target);
-        targets.find(|target| target.name == router.target.name && target.service == router.target.service)
+    /// Returns this table's version of `router`, which comes from an earlier table. Returns `None` if the
+    /// router is gone or now has another target.
+    pub fn current_router(&self, router: &Router) -> Option<&Arc<Router>> {
+        let mut same_name = self.routers.get(&router.name)?.iter();
+        same_name.find(|other| {
+            other.target.name == router.target.name && other.target.service == router.target.service
+        })
     }
 
     /// Returns all routers, including those that are not served.

@@ -17,6 +17,10 @@ pub const TESTS: &[Test<Fixture>] = &[
         a_route_with_the_wrong_protocol_is_reported,
     ),
     slow(
+        "an_unreachable_auth_service_is_reported",
+        an_unreachable_auth_service_is_reported,
+    ),
+    slow(
         "a_second_host_with_a_floating_ip_is_reported",
         a_second_host_with_a_floating_ip_is_reported,
     ),
@@ -103,6 +107,36 @@ fn a_route_with_the_wrong_protocol_is_reported(fixture: &Fixture) -> Result<()> 
     };
     let checked: Result<()> = check();
     checked.and(fixture.remove(&SCHEMES))
+}
+
+fn an_unreachable_auth_service_is_reported(fixture: &Fixture) -> Result<()> {
+    let address = |port: u16| format!("skep.http.middlewares.gate.forwardauth.address=http://gate:{port}/");
+    let check = || {
+        let labels = [
+            "skep.http.routers.guarded.rule=Host(`guarded.example.com`)",
+            "skep.http.routers.guarded.middlewares=gate",
+            "skep.http.port=80",
+            &address(81),
+        ];
+        fixture.create("gate", 1, &[], &[])?;
+        fixture.create("guarded", 1, &labels, &[])?;
+        fixture.wait_for("http://guarded.example.com/", 500)?;
+        let label = address(80);
+        let update = [
+            "service",
+            "update",
+            "--quiet",
+            "--detach",
+            "--label-add",
+            &label,
+            "guarded",
+        ];
+        let correct = || fixture.docker(&update).map(drop);
+        let text = "requests to service gate fail";
+        check_fault_among_others(fixture.node(2), text, Repair::AdviceThen(&correct))
+    };
+    let checked: Result<()> = check();
+    checked.and(fixture.remove(&["guarded", "gate"]))
 }
 
 /// The client takes an address of each family.

@@ -48,8 +48,8 @@ pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     all.chain(routes_without_gateway(state)).collect()
 }
 
-/// Reports the services to which a gateway cannot send requests, by name. Such a service may have no router of its
-/// own, because a router can name the load balancer of another service.
+/// Reports the services to which a gateway cannot send requests, by name. Such a service may have no router of
+/// its own, because a router can name another service as its load balancer or in `forwardauth`.
 fn unreachable_services(state: &ClusterState) -> BTreeMap<&String, Finding> {
     let mut reports: BTreeMap<&String, (u32, Vec<&str>)> = BTreeMap::new();
     for node in members(state).filter(|node| node.state() == NodeState::Ready) {
@@ -67,7 +67,7 @@ fn unreachable_services(state: &ClusterState) -> BTreeMap<&String, Finding> {
         let text = format!(
             "requests to service {service} fail: no task accepts requests from {gateways} on port {port}"
         );
-        let explanation = "correct the port or the scheme in the service's labels, or make the tasks listen on \
+        let explanation = "correct the port or the scheme in the route's labels, or make the tasks listen on \
                            the port at all addresses. Their log may name the port";
         let advice = Advice::new(explanation, log_advice(service).command);
         (service, Finding::error("gateway-route", text, advice))

@@ -52,13 +52,16 @@ struct Suspect {
 }
 
 impl Reachability {
-    /// Starts probing the router's tasks, because one of them did not accept a connection, or did not respond.
+    /// Starts probing the router's tasks and its authentication services, because one of them did not accept a
+    /// connection, or did not respond.
     pub fn suspect(&self, router: &Arc<Router>) {
-        let key = (router.target.service.clone(), router.target.port);
-        self.suspects.lock().entry(key).or_insert_with(|| Suspect {
-            router: router.clone(),
-            failures: 0,
-        });
+        for target in router.dependencies() {
+            let key = (target.service.clone(), target.port);
+            self.suspects.lock().entry(key).or_insert_with(|| Suspect {
+                router: router.clone(),
+                failures: 0,
+            });
+        }
     }
 
     /// The services that keep failing their probes, each with the port.
@@ -87,16 +90,19 @@ impl Reachability {
     fn current_targets(&self, table: &Table) -> Vec<(Key, Arc<Target>)> {
         let mut targets = Vec::new();
         self.suspects.lock().retain(|key, suspect| {
-            let Some(target) = table.current_target(&suspect.router) else {
+            let current = table.current_router(&suspect.router).into_iter();
+            let mut dependencies = current.flat_map(|router| router.dependencies());
+            let Some(target) = dependencies.find(|target| target.service == key.0 && target.port == key.1)
+            else {
                 return false;
             };
             // The next tasks need time to start, and are then probed without a further request.
             if target.backends.is_empty() {
                 suspect.failures = 0;
-            } else if target.port == key.1 {
-                targets.push((key.clone(), target.clone()));
+            } else {
+                targets.push((key.clone(), target));
             }
-            target.port == key.1
+            true
         });
         targets
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 
-use crate::feed::Hosts;
+use crate::feed::{Host, Hosts};
 use crate::forwarded::FORWARDED_PROTO;
 use crate::request::{
     HeaderEdit, Reply, Request, RequestChanges, ResponseChanges, Subrequest, Subresponse, edited,
@@ -29,6 +29,12 @@ pub trait Middleware: Debug + Send + Sync {
     /// spellings of its path, such as `/ADMIN` for `/admin`; see [`path`].
     fn restricts_access(&self) -> bool {
         false
+    }
+
+    /// The address of the service in the swarm that the middleware asks about each request, and what its host
+    /// name resolves to.
+    fn auth_service(&self) -> Option<(&Uri, &Host)> {
+        None
     }
 
     /// Whether the middleware responds with a redirect, so that its route needs no service.

@@ -123,6 +123,10 @@ impl Middleware for ForwardAuth {
         true
     }
 
+    fn auth_service(&self) -> Option<(&Uri, &Host)> {
+        Some((&self.address, self.host.as_ref()?))
+    }
+
     fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
         let name = self.address.host()?.to_ascii_lowercase();
         let host = scope.hosts.get(&name);

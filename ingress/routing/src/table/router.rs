@@ -21,6 +21,33 @@ pub struct Router {
     pub meter: Arc<Meter>,
 }
 
+impl Router {
+    /// Returns the services that each request needs: the router's target, and then its `forwardauth` services in
+    /// the swarm.
+    pub fn dependencies(&self) -> impl Iterator<Item = Arc<Target>> {
+        let auth_services = self.chain.auth_services().map(|(uri, host)| {
+            let (scheme, default_port) = match uri.scheme_str() {
+                Some("https") => (Scheme::Https, 443),
+                _ => (Scheme::Http, 80),
+            };
+            let backends = host.addresses.iter().map(|&address| Backend {
+                task_id: String::new(),
+                address,
+            });
+            Arc::new(Target {
+                name: uri.to_string(),
+                service: host.display_names.clone(),
+                backends: backends.collect(),
+                port: uri.port_u16().unwrap_or(default_port),
+                scheme,
+                passes_host: false,
+                sticky: None,
+            })
+        });
+        [self.target.clone()].into_iter().chain(auth_services)
+    }
+}
+
 /// The tasks that serve a router's requests, and how to connect to them.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Target {

@@ -87,7 +87,7 @@ impl ProxyContext {
         let router = self.router.as_ref()?;
         match self.tried.is_empty() {
             true => Some(&router.target),
-            false => table.current_target(router).or(Some(&router.target)),
+            false => Some(&table.current_router(router).unwrap_or(router).target),
         }
     }
 

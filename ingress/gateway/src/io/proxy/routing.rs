@@ -174,7 +174,13 @@ impl Gateway {
             match step {
                 Step::Forward(changes) => break changes,
                 Step::Reply(reply) => return Err(reply),
-                Step::Subrequest(subrequest) => run.set_subresponse(self.subrequests.send(subrequest).await),
+                Step::Subrequest(subrequest) => {
+                    let response = self.subrequests.send(subrequest).await;
+                    if response.is_none() {
+                        self.reachability.suspect(&router);
+                    }
+                    run.set_subresponse(response);
+                }
             }
         };
         let size = request_validation::content_length(&head.headers);

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use arc_swap::ArcSwap;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method};
-use skep_routing::feed::{Backend, ExposedService, Feed};
+use skep_routing::feed::{Backend, ExposedService, Feed, Host};
 use skep_routing::request::Request;
 use skep_routing::table::RouteDecision;
 use socket2::{Domain, Socket, Type};
@@ -15,6 +15,10 @@ use crate::io::worker_state::State;
 
 /// The service `web`, with a task at each of these addresses in 127.0.0.0/24.
 fn state(port: u16, hosts: &[u8]) -> Arc<State> {
+    state_of(web(port, hosts))
+}
+
+fn web(port: u16, hosts: &[u8]) -> ExposedService {
     let labels = [
         ("skep.http.routers.web.rule", "PathPrefix(`/`)".to_string()),
         ("skep.http.port", port.to_string()),
@@ -23,12 +27,15 @@ fn state(port: u16, hosts: &[u8]) -> Arc<State> {
         task_id: host.to_string(),
         address: [127, 0, 0, *host].into(),
     });
-    let service = ExposedService {
+    ExposedService {
         name: "web".to_string(),
         labels: labels.map(|(key, value)| (key.to_string(), value)).into(),
         tasks: tasks.collect(),
         ..ExposedService::default()
-    };
+    }
+}
+
+fn state_of(service: ExposedService) -> Arc<State> {
     let feed = Feed {
         services: vec![service],
         ..Feed::default()
@@ -90,6 +97,38 @@ async fn a_report_lasts_without_requests_until_the_route_changes() {
     current.store(state(port ^ 1, &[1]));
     assert_eq!(reported_after(1).await, []);
     assert!(reachability.suspects.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_authentication_service_is_reported_until_its_address_changes() {
+    let guarded = |port: u16| {
+        let mut service = web(80, &[]);
+        let address = format!("http://auth:{port}/");
+        for (key, value) in [
+            ("routers.web.middlewares", "auth"),
+            ("middlewares.auth.forwardauth.address", &address),
+        ] {
+            service
+                .labels
+                .insert(format!("skep.http.{key}"), value.to_string());
+        }
+        let host = Host {
+            display_names: "shop_auth".to_string(),
+            addresses: vec![Ipv4Addr::LOCALHOST.into()],
+            error: String::new(),
+        };
+        service.hosts.insert("auth".to_string(), host);
+        state_of(service)
+    };
+    let (_socket, port) = closed_port();
+    let reachability = Reachability::default();
+    reachability.suspect(&router(&guarded(port)));
+    for (port, expected) in [(port, vec![("shop_auth".to_string(), port)]), (port ^ 1, vec![])] {
+        let state = guarded(port);
+        let running = reachability.run(|| state.clone());
+        assert!(timeout(PROBE_INTERVAL * 20, running).await.is_err());
+        assert_eq!(Vec::from_iter(reachability.unreachable()), expected);
+    }
 }
 
 #[tokio::test]

@@ -178,8 +178,8 @@ fn a_retry_finds_the_new_tasks_of_its_own_target() {
     let old = table(&[], all(1).to_vec());
     let new = table(&[], all(2).to_vec());
     let renewed = |new: &Table, url| {
-        new.current_target(router(&old, url))
-            .map(|target| tasks(target).concat())
+        new.current_router(router(&old, url))
+            .map(|router| tasks(&router.target).concat())
     };
     assert_eq!(renewed(&new, "http://shop.c").as_deref(), Some("c2"));
     assert_eq!(renewed(&new, "http://web.a").as_deref(), Some("a2"));
