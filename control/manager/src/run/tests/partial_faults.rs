@@ -315,10 +315,11 @@ async fn a_node_waits_only_once_for_a_leader_that_drops_its_connections() {
     let identity = joined.unwrap().identity;
     // The node tries the managers in a random order.
     for _ in 0..8 {
-        let silent = TcpListener::bind(free_address()).await.unwrap();
+        let address = free_address();
+        let silent = TcpListener::bind(address).await.unwrap();
         let managers = [&one, &two].map(|manager| manager.listen.to_string());
         let mut credentials = credentials(&identity, managers.into());
-        credentials.local_manager = Some((one.listen.to_string(), silent.local_addr().unwrap().to_string()));
+        credentials.local_manager = Some((one.listen.to_string(), address.to_string()));
         let status = hello();
         let mut handle = start_session(SessionConfig { credentials, status });
         next_assignments(&mut handle).await;
