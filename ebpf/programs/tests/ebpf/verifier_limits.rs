@@ -11,7 +11,7 @@ use object::{Object, ObjectSection, ObjectSymbol, RelocationTarget, SectionKind,
 const STACK_LIMIT: u32 = 512;
 const MAP_LIMIT: usize = 64;
 const FRAME_LIMIT: usize = 8;
-/// What a program may use.
+/// The budgets of one program. They leave room below the limits.
 const STACK_BUDGET: u32 = STACK_LIMIT - 64;
 const MAP_BUDGET: usize = MAP_LIMIT - 8;
 const ROUNDED_TO: u32 = 32;
@@ -129,7 +129,7 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Location, Function> {
     functions
 }
 
-/// What a function needs, together with all that it calls.
+/// The stack, frames and maps that a function and its callees use.
 #[derive(Default)]
 struct Usage {
     /// The max stack use of any call chain in bytes, and that chain.
