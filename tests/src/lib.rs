@@ -22,7 +22,7 @@
 //!   metrics and alerts.
 //! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`]
 //!   chooses the nodes' dockerd, and [`docker_nftables`] adds the rules of its nftables backend.
-//!   [`systemd_resolved`] runs that server on a node.
+//!   [`systemd_resolved`] runs that server on a node. [`ipvs`] prepares nodes for Docker's routing mesh.
 
 pub mod acme;
 pub mod arp_watcher;
@@ -37,6 +37,7 @@ pub mod flows;
 pub mod health;
 pub mod http;
 pub mod images;
+pub mod ipvs;
 pub mod machines;
 pub mod namespaces;
 pub mod network;

@@ -1,6 +1,7 @@
 //! Applies an administrator's firewall rules, routing rules and IPsec policies to a node of Swarm and to one
 //! of Skep. Compares who then reaches whom, and from which address. `host_configurations/table.rs` has the
 //! rows, and `host_configurations/direct_paths.rs` repeats some of them with direct paths on.
+//! Docker's routing mesh needs IPVS, so `host_configurations/dockers_mesh.rs` checks it in a separate test.
 //!
 //! Each side has two nodes with one task each. The client plays the LAN, the internet, the cloud's metadata
 //! service and the far end of a VPN.
@@ -9,6 +10,7 @@
 //! iptables is the reference for both.
 
 mod direct_paths;
+mod dockers_mesh;
 mod table;
 
 use std::panic::resume_unwind;
@@ -24,6 +26,9 @@ use self::table::{Outcome, Probe, ROWS, Row};
 use super::{build_images, concurrently};
 
 pub const TESTS: &[Test<()>] = &[slow("host_configurations", compare)];
+/// These tests need IPVS in the kernel.
+pub const DOCKERS_MESH_TESTS: &[Test<()>] =
+    &[slow("host_configurations_of_dockers_mesh", dockers_mesh::check)];
 
 /// The time for one outcome.
 const TIMEOUT: Duration = Duration::from_secs(45);
@@ -106,9 +111,8 @@ fn run_rows(label: &str, engine: Engine, is_skep: bool) -> Result<Vec<String>> {
         cluster.nodes.iter().try_for_each(docker_nftables::add_rules)?;
         cluster.node(1).exec(&["sh", "-ec", LEFT_BY_IPTABLES])?.ok()?;
     }
-    cluster.client.exec(&["sh", "-ec", CLIENT_SETUP])?.ok()?;
+    let side = Side::deploy(&cluster, is_skep, is_skep)?;
     let _server = cluster.client.start(&["serve", "--address", "::"])?;
-    let side = Side::deploy(&cluster, is_skep)?;
     let _resolved = systemd_resolved::start(side.node(), "DNSStubListenerExtra=172.17.0.1", HOSTS)?;
     let _node_server = side.node().start_testbox(&["serve", "--port", "8078"])?;
     let name = match (is_skep, engine) {
@@ -137,13 +141,16 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 impl<'a> Side<'a> {
-    fn deploy(cluster: &'a Cluster, is_skep: bool) -> Result<Self> {
+    fn deploy(cluster: &'a Cluster, is_skep: bool, has_mesh: bool) -> Result<Self> {
+        cluster.client.exec(&["sh", "-ec", CLIENT_SETUP])?.ok()?;
         let node = cluster.node(1);
         node.exec(&["sh", "-ec", NODE_SETUP])?.ok()?;
         swarm::form_with_managers(cluster, 1)?;
-        let (ipv6, far_port) = match is_skep {
-            true => ("--subnet fd00:90::/64", "--publish 8080:80"),
-            false => ("", "--endpoint-mode dnsrr"),
+        let ipv6 = if is_skep { "--subnet fd00:90::/64" } else { "" };
+        let far_port = if has_mesh {
+            "--publish 8080:80"
+        } else {
+            "--endpoint-mode dnsrr"
         };
         node.docker_ok(&words(&format!(
             "network create --driver overlay --subnet {OVERLAY_SUBNET} {ipv6} apps"
@@ -200,11 +207,10 @@ impl<'a> Side<'a> {
         }
         self.with_row(row, || {
             for (probe, outcome) in probes {
-                let difference = row
-                    .differences
-                    .iter()
-                    .find(|(other, _)| self.is_skep && other == probe);
-                self.expect(*probe, difference.map_or(*outcome, |(_, outcome)| *outcome))?;
+                match self.is_skep {
+                    true => self.expect(*probe, row.in_skep(*probe, *outcome))?,
+                    false => self.expect(*probe, *outcome)?,
+                }
             }
             self.run_without_agent(row)
         })
@@ -279,6 +285,10 @@ impl<'a> Side<'a> {
     }
 
     fn expect(&self, probe: Probe, outcome: Outcome) -> Result<()> {
+        self.expect_within(TIMEOUT, probe, outcome)
+    }
+
+    fn expect_within(&self, timeout: Duration, probe: Probe, outcome: Outcome) -> Result<()> {
         let expected = match outcome {
             Outcome::SeenAs(address) => address,
             Outcome::SeenAsTask => self.addresses[0].as_str(),
@@ -286,7 +296,7 @@ impl<'a> Side<'a> {
             Outcome::Refused => "refused",
             Outcome::Dropped => "timeout",
         };
-        let waited = until(&format!("{probe:?} with the outcome {expected}"), TIMEOUT, || {
+        let waited = until(&format!("{probe:?} with the outcome {expected}"), timeout, || {
             let seen = self.observe(probe)?;
             ensure!(seen == expected, "{seen}");
             Ok(Some(()))

@@ -210,6 +210,10 @@ fn read(file: &str) -> Result<String> {
 }
 
 fn main() -> ExitCode {
+    // `cargo xtask vm --target oracle` sets this variable, on a kernel with IPVS.
+    if std::env::var_os("SKEP_DOCKERS_MESH").is_some() {
+        return suite::run_without_fixture(host_configurations::DOCKERS_MESH_TESTS);
+    }
     let tests: &[Test<Fixture>] = &[
         // This script runs first, because it lists all tasks, and in Swarm the tasks of jobs outlive their
         // service.

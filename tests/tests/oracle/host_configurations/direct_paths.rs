@@ -40,7 +40,10 @@ pub(super) fn run(side: &Side<'_>) -> Result<Vec<String>> {
 
 /// The row's probes that can take a direct path, and their outcomes.
 fn crossing(row: &Row) -> impl Iterator<Item = (Probe, Outcome)> {
-    let all = row.expected.iter().copied();
+    let all = row
+        .expected
+        .iter()
+        .map(|&(probe, outcome)| (probe, row.in_skep(probe, outcome)));
     all.filter(|(probe, _)| matches!(probe, TaskToOtherNodesTask | LanToMeshPort | InternetToMeshPort))
 }
 

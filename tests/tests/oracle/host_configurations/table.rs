@@ -24,7 +24,6 @@ pub enum Probe {
     LanToOtherUdpPort,
     LanToHostPort,
     InternetToHostPort,
-    /// Docker's routing mesh needs IPVS, so host ports are the reference.
     InternetToMeshPort,
     LanToMeshPort,
     NodeToMeshPort,
@@ -37,7 +36,7 @@ const GWBRIDGE_ADDRESS: &str = "172.18.0.1";
 /// The result of a probe.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome {
-    /// The server sees this client address.
+    /// The server sees this client address. Docker's routing mesh replaces it with its own.
     SeenAs(&'static str),
     /// The server sees the task's address on the overlay network.
     SeenAsTask,
@@ -48,11 +47,16 @@ pub enum Outcome {
 }
 
 impl Probe {
-    pub fn runs_in_swarm(self) -> bool {
-        !matches!(
+    pub fn uses_mesh(self) -> bool {
+        matches!(
             self,
-            TaskToInternetV6 | InternetToMeshPort | LanToMeshPort | NodeToMeshPort | TaskToMeshPort
+            InternetToMeshPort | LanToMeshPort | NodeToMeshPort | TaskToMeshPort
         )
+    }
+
+    /// Whether Swarm can run the probe on every kernel.
+    pub fn runs_in_swarm(self) -> bool {
+        self != TaskToInternetV6 && !self.uses_mesh()
     }
 
     /// The outcome on a host without any configuration.
@@ -87,6 +91,14 @@ pub struct Row {
     pub differences: &'static [(Probe, Outcome)],
     /// A second script, which runs while the node's agent is stopped, and the outcomes after it.
     pub without_agent: Option<(&'static str, &'static [(Probe, Outcome)])>,
+}
+
+impl Row {
+    /// Returns Skep's outcome of a probe that has the outcome `expected` in Swarm.
+    pub fn in_skep(&self, probe: Probe, expected: Outcome) -> Outcome {
+        let difference = self.differences.iter().find(|(other, _)| *other == probe);
+        difference.map_or(expected, |(_, outcome)| *outcome)
+    }
 }
 
 /// The defaults for rows that change only `DOCKER-USER`.
@@ -168,7 +180,10 @@ pub const ROWS: &[Row] = &[
             (TaskToInternet, Refused),
             (TaskToInternetV6, Refused),
             (TaskToMetadata, SeenAs("192.168.50.1")),
+            // The rule matches the replies of Docker's mesh.
+            (InternetToMeshPort, Dropped),
         ],
+        differences: &[(InternetToMeshPort, SeenAs("203.0.113.1"))],
         ..ROW
     },
     Row {
@@ -311,9 +326,10 @@ pub const ROWS: &[Row] = &[
                 iptables -A DOCKER-USER -s 203.0.113.1 -j REJECT",
         undo: "iptables -F DOCKER-USER; iptables -I FORWARD -j DOCKER-USER",
         expected: &[
-            (InternetToMeshPort, Refused),
+            (InternetToMeshPort, SeenAs("203.0.113.1")),
             (LanToMeshPort, SeenAs("192.168.50.250")),
         ],
+        differences: &[(InternetToMeshPort, Refused)],
         ..ROW
     },
     Row {
@@ -327,7 +343,9 @@ pub const ROWS: &[Row] = &[
             (InternetToMeshPort, Refused),
             (LanToMeshPort, SeenAs("192.168.50.250")),
             (LanToHostPort, SeenAs("192.168.50.250")),
+            (NodeToMeshPort, Dropped),
         ],
+        differences: &[(NodeToMeshPort, SeenAs("192.168.50.1"))],
         ..ROW
     },
     Row {
@@ -403,7 +421,8 @@ pub const ROWS: &[Row] = &[
         undo: "ip route del 192.168.50.2; ip xfrm policy flush",
         stops_fast_path: true,
         // The task is on the other node. Docker's overlay stops when the source of its packets changes.
-        expected: &[(InternetToMeshPort, SeenAs("203.0.113.1"))],
+        expected: &[(InternetToMeshPort, Dropped)],
+        differences: &[(InternetToMeshPort, SeenAs("203.0.113.1"))],
         ..ROW
     },
     Row {
@@ -459,7 +478,18 @@ pub const ROWS: &[Row] = &[
                 }'",
         undo: "nft delete table inet mine",
         agent_options: &["--mesh-firewall", "auto"],
-        expected: BANNED,
+        expected: &[
+            (InternetToHostPort, Dropped),
+            (InternetToMeshPort, Dropped),
+            (LanToMeshPort, SeenAs("192.168.50.250")),
+            (NodeToMeshPort, SeenAs("192.168.50.1")),
+        ],
+        differences: &[(NodeToMeshPort, Dropped)],
+        // `docs/reference/networking.md` advises this rule.
+        without_agent: Some((
+            "nft add rule inet mine output oifname skep0 ip daddr 169.254.0.0/16 accept",
+            &[(NodeToMeshPort, SeenAs("192.168.50.1"))],
+        )),
         ..ROW
     },
     Row {
