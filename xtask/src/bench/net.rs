@@ -1,15 +1,18 @@
 //! `cargo xtask bench net` and its options. The benchmark measures container traffic over Skep, over Docker's
-//! overlay network, and over a plain kernel bridge with VXLAN. `net/comparison.rs` lists the comparisons and
-//! their goals.
+//! overlay network, and over a plain kernel bridge with VXLAN. `net/comparison.rs` and `net/optional.rs`
+//! list the comparisons and their goals.
 
 mod baseline;
 mod comparison;
 mod flows_overhead;
+mod kernel;
 mod nic;
+mod optional;
 mod overlay;
 mod packet_cost;
 mod report;
 mod runner;
+mod service;
 mod skep_only;
 mod testbed;
 mod wireguard;
@@ -21,6 +24,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use self::comparison::Comparison;
+use self::kernel::Kernel;
 use self::report::{Results, Row};
 use self::runner::{NetworkPath, Testbox};
 use self::testbed::Testbed;
@@ -58,17 +62,18 @@ impl Options {
         self.only.is_empty() || self.only.iter().any(|pattern| part.contains(pattern))
     }
 
-    /// Rejects an `--only` pattern that matches no part, even if another pattern does.
-    fn check(&self) -> Result<()> {
-        let comparisons = comparison::ALL.iter().map(|comparison| comparison.name);
+    /// Rejects an `--only` pattern that matches no part on this kernel, even if another pattern does.
+    fn check(&self, kernel: &Kernel) -> Result<()> {
+        let comparisons = comparisons_on(kernel).map(|comparison| comparison.name);
         let parts: Vec<&str> = comparisons
             .chain([skep_only::NAME, packet_cost::NAME, flows_overhead::NAME])
             .collect();
         for pattern in &self.only {
             ensure!(
                 parts.iter().any(|part| part.contains(pattern)),
-                "--only {pattern}: no part has such a name, there are: {}",
-                parts.join("; ")
+                "--only {pattern}: no part with such a name runs on this kernel, there are: {}\n{}",
+                parts.join("; "),
+                kernel.describe()
             );
         }
         Ok(())
@@ -83,18 +88,28 @@ impl Options {
     }
 }
 
+fn comparisons_on(kernel: &Kernel) -> impl Iterator<Item = &'static Comparison> {
+    let optional = optional::ALL.iter().filter(|optional| (optional.runs_on)(kernel));
+    comparison::ALL
+        .iter()
+        .chain(optional.map(|optional| &optional.comparison))
+}
+
 /// Measures, prints tables, and writes target/bench/net.json and charts, also after an error.
 pub fn run(options: &Options) -> Result<()> {
-    options.check()?;
     require_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
+    let kernel = Kernel::detect()?;
+    options.check(&kernel)?;
     build_ebpf::run()?;
     let binary = options.agent.binary()?;
-    let comparisons: Vec<&'static Comparison> = comparison::ALL
-        .iter()
+    let comparisons: Vec<&'static Comparison> = comparisons_on(&kernel)
         .filter(|comparison| options.is_selected(comparison.name))
         .collect();
-    let mut results = Results::default();
+    let mut results = Results {
+        kernel,
+        ..Results::default()
+    };
     let result = measure(options, &comparisons, binary, &mut results);
     if results.is_empty() {
         return result;
@@ -123,16 +138,19 @@ fn measure(
         return Ok(());
     }
     let testbox = Testbox::build(smoke)?;
-    let testbed = Testbed::new(binary, &testbox, smoke)?;
+    let kernel = results.kernel.clone();
+    let is_only_optional = !comparison::ALL
+        .iter()
+        .any(|comparison| options.is_selected(comparison.name));
+    let testbed = match smoke && is_only_optional && kernel.has_ipvs {
+        true => Testbed::minimal(binary, &testbox, kernel)?,
+        false => Testbed::new(binary, &testbox, kernel, smoke)?,
+    };
     let mut started = Vec::new();
     for comparison in comparisons {
-        let mut paths = Vec::new();
-        for side in comparison.candidates {
-            let path = (side.path)(&testbed)?;
-            path.wait_until_ready(&comparison.workloads[0])
-                .with_context(|| format!("{}: {}", comparison.name, side.name))?;
-            paths.push(path);
-        }
+        let paths = step::timed(&format!("prepare {}", comparison.name), || {
+            prepare(comparison, &testbed)
+        })?;
         started.push((*comparison, paths));
     }
     let _awake = (!smoke).then(|| KeepAwake::start(&testbox.path)).transpose()?;
@@ -160,6 +178,19 @@ fn measure(
         results.skep_only = testbed.skep.measure_skep_only()?;
     }
     Ok(())
+}
+
+/// Starts what the comparison needs, and returns a working path for each candidate.
+fn prepare(comparison: &Comparison, testbed: &Testbed) -> Result<Vec<NetworkPath>> {
+    let mut paths = Vec::new();
+    for side in comparison.candidates {
+        let name = || format!("{}: {}", comparison.name, side.name);
+        let path = (side.path)(testbed).with_context(name)?;
+        path.wait_until_ready(&comparison.workloads[0])
+            .with_context(name)?;
+        paths.push(path);
+    }
+    Ok(paths)
 }
 
 /// Runs one round of a comparison. Each workload runs on all candidates in quick succession, so background
@@ -217,22 +248,48 @@ fn run_round(
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_matches_substrings_and_rejects_unknown_names() {
-        let options = |only: &[&str]| Options {
+    fn options(only: &[&str]) -> Options {
+        Options {
             rounds: 1,
             ms: 20,
             quick: false,
             only: only.iter().map(ToString::to_string).collect(),
             agent: Agent::default(),
-        };
-        assert!(options(&[]).is_selected(packet_cost::NAME) && options(&[]).check().is_ok());
+        }
+    }
+
+    #[test]
+    fn only_matches_substrings_and_rejects_unknown_names() {
+        let kernel = Kernel::default();
+        assert!(options(&[]).is_selected(packet_cost::NAME) && options(&[]).check(&kernel).is_ok());
         let vip = options(&["VIP"]);
-        assert!(vip.is_selected("VIP on one node") && !vip.is_selected("names") && vip.check().is_ok());
-        let error = options(&["VIP", "vpi"]).check().unwrap_err().to_string();
+        assert!(
+            vip.is_selected("VIP on one node") && !vip.is_selected("names") && vip.check(&kernel).is_ok()
+        );
+        let error = options(&["VIP", "vpi"]).check(&kernel).unwrap_err().to_string();
         assert!(
             error.contains("--only vpi") && error.contains("published port"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn only_rejects_a_part_that_the_kernel_cannot_run() {
+        let full = Kernel {
+            has_ipvs: true,
+            has_esp: true,
+            has_wireguard: true,
+            ..Kernel::default()
+        };
+        for (part, needs_feature) in [
+            ("IPVS", true),
+            ("IPsec", true),
+            ("in the kernel", true),
+            ("in user space", false),
+        ] {
+            let runs_on = |kernel: &Kernel| options(&[part]).check(kernel).is_ok();
+            assert_eq!(runs_on(&full), needs_feature, "{part}");
+            assert_eq!(runs_on(&Kernel::default()), !needs_feature, "{part}");
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! Lists the comparisons of `bench net` and their goals. Skep is compared with Swarm's overlay network, the
-//! kernel's bridge, wireguard-go and docker-proxy. See `workload.rs` for the kinds of traffic.
+//! kernel's bridge and docker-proxy. See `workload.rs` for the kinds of traffic, and
+//! `optional.rs` for the comparisons that only some kernels can run.
 
 use anyhow::Result;
 
 use super::nic::Nic;
-use super::overlay::{ENCRYPTED, UNENCRYPTED};
+use super::overlay::UNENCRYPTED;
 use super::runner::NetworkPath;
+use super::service::{FAR_VIP, NEAR_VIP};
 use super::testbed::Testbed;
 use super::workload::{
     CONNECTS, DATAGRAMS, DNS_QUERIES, REQUESTS, STREAM, STREAM_4, STREAM_16, Workload, one_thread,
@@ -24,7 +26,7 @@ pub struct Candidate {
     pub is_watched: bool,
 }
 
-const fn candidate(name: &'static str, path: fn(&Testbed) -> Result<NetworkPath>) -> Candidate {
+pub const fn candidate(name: &'static str, path: fn(&Testbed) -> Result<NetworkPath>) -> Candidate {
     Candidate {
         name,
         path,
@@ -74,7 +76,7 @@ impl Comparison {
     }
 }
 
-const fn goal(workload: &'static str, unit: &'static str, bound: Bound) -> Goal {
+pub const fn goal(workload: &'static str, unit: &'static str, bound: Bound) -> Goal {
     Goal {
         workload,
         unit,
@@ -104,7 +106,7 @@ const CROSS_NODE_CANDIDATES: &[Candidate] = &[
     candidate("bridge", |testbed| Ok(testbed.baseline()?.bridge_cross_node())),
     candidate("Docker Swarm", |testbed| testbed.swarm()?.cross_node(UNENCRYPTED)),
     candidate("Skep", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
-    candidate("encrypted", |testbed| testbed.skep.cross_node(ENCRYPTED)),
+    candidate("encrypted", Testbed::skep_encrypted),
 ];
 
 const OVERLAY_CPU_WORKLOADS: &[Workload] = &[
@@ -154,13 +156,6 @@ const MESH_CPU_GOALS: &[Goal] = &[
     goal("connects", "1/CPU s", Bound::AtLeast(1.0)),
     goal("stream", "Gbit/CPU s", Bound::AtLeast(1.0)),
     goal("download", "Gbit/CPU s", Bound::AtLeast(1.0)),
-];
-
-const TUNNEL_GOALS: &[Goal] = &[
-    goal("datagrams", "1/s", Bound::AtLeast(1.0)),
-    // This is six times the 1.7 that the tunnel reaches without offloads.
-    goal("stream", "Gbit/s", Bound::AtLeast(10.0)),
-    goal("4 streams", "Gbit/s", Bound::AtLeast(1.0)),
 ];
 
 const VIP_GOALS: &[Goal] = &[
@@ -287,23 +282,11 @@ pub const ALL: &[Comparison] = &[
         nic: None,
     },
     Comparison {
-        name: "WireGuard in user space",
-        workloads: &[REQUESTS, DATAGRAMS, STREAM, STREAM_4],
-        candidates: &[
-            candidate("wireguard-go", |testbed| testbed.skep.wireguard_go()),
-            candidate("skep tunnel", |testbed| testbed.skep.tunnel()),
-        ],
-        subject: "skep tunnel",
-        reference: "wireguard-go",
-        goals: TUNNEL_GOALS,
-        nic: None,
-    },
-    Comparison {
         name: "VIP across nodes",
         workloads: &[REQUESTS, CONNECTS, STREAM],
         candidates: &[
             candidate("direct", |testbed| testbed.skep.cross_node(UNENCRYPTED)),
-            candidate("vip", |testbed| testbed.skep.by_vip("far-vip")),
+            candidate("vip", |testbed| testbed.skep.by_vip(FAR_VIP)),
         ],
         subject: "vip",
         reference: "direct",
@@ -315,7 +298,7 @@ pub const ALL: &[Comparison] = &[
         workloads: &[REQUESTS, CONNECTS, STREAM],
         candidates: &[
             candidate("direct", |testbed| testbed.skep.same_node()),
-            candidate("vip", |testbed| testbed.skep.by_vip("near-vip")),
+            candidate("vip", |testbed| testbed.skep.by_vip(NEAR_VIP)),
         ],
         subject: "vip",
         reference: "direct",

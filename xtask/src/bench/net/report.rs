@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::comparison::{BARE, Comparison};
+use super::kernel::Kernel;
 use super::workload::{Metric, Sample, Workload};
 use super::{flows_overhead, packet_cost, skep_only};
 use crate::bench::chart::{self, Bar};
@@ -151,6 +152,7 @@ impl MetricResults<'_> {
 fn paragraphs(comparisons: &[&Comparison], results: &Results) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
     if !results.rows.is_empty() {
+        parts.push(results.kernel.describe());
         parts.extend(
             comparisons
                 .iter()
@@ -206,6 +208,7 @@ fn comparison_table(comparison: &Comparison, rows: &[Row]) -> String {
 /// The results of all parts of the benchmark.
 #[derive(Default)]
 pub struct Results {
+    pub kernel: Kernel,
     pub rows: Vec<Row>,
     pub skep_only: Vec<skep_only::Measurement>,
     pub packet_cost: Vec<packet_cost::Cost>,
@@ -234,6 +237,7 @@ pub fn build(comparisons: &[&Comparison], results: &Results) -> Report {
         .map(|metric| metric.json())
         .collect();
     let all = json!({
+        "kernel": results.kernel,
         "load": results.load().map(|load| json!({"median": load.p50, "max": load.max})),
         "comparisons": all,
         "alone": results.skep_only.iter().map(skep_only::Measurement::json).collect::<Vec<_>>(),

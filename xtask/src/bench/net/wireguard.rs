@@ -1,7 +1,8 @@
-//! Compares two user-space WireGuard implementations, `skep tunnel` and wireguard-go. Both run between the
-//! same two network namespaces, without an overlay network.
+//! Compares the WireGuard devices of Skep's encrypted networks with wireguard-go. Skep's devices are the
+//! kernel's, or else those of `skep tunnel`. Both run between the same two network namespaces, without an
+//! overlay network.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use skep_tests::network::node_address;
 use skep_tests::{Cluster, Node};
 
@@ -14,8 +15,15 @@ const GO_DEVICE: &str = "wg-go";
 const GO_PORT: u16 = 7999;
 const GO_PREFIX: &str = "10.94.0";
 
-/// Returns the path through the devices that Skep's encrypted networks use.
-pub fn skep_path(cluster: &Cluster, testbox: &Testbox) -> Result<NetworkPath> {
+/// Returns the path through the devices that Skep's encrypted networks use. Fails if they are not of the
+/// expected kind, because the report would name the wrong one.
+pub fn skep_path(cluster: &Cluster, testbox: &Testbox, is_in_kernel: bool) -> Result<NetworkPath> {
+    let kind = if is_in_kernel { "wireguard" } else { "tun" };
+    let devices = exec_in_tunnel_netns(cluster.node(2), &["ip", "link", "show", "type", kind])?;
+    ensure!(
+        devices.contains(SKEP_DEVICE),
+        "{SKEP_DEVICE} is not a {kind} device"
+    );
     let (address, _) = address_and_mtu(cluster.node(2), SKEP_DEVICE)?;
     path_to(cluster, testbox, &address)
 }
