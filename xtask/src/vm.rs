@@ -6,6 +6,7 @@
 //! guest of another architecture gets Debian's programs for that architecture (`vm/rootfs.rs`). Without KVM,
 //! the guest is slow. The tests then show whether things work, but not how fast they are.
 
+mod cluster;
 mod kernel;
 mod machine;
 mod mesh;
@@ -28,30 +29,39 @@ use crate::{build_agent, build_ebpf, package, step};
 
 /// The test targets that depend on the kernel, each with the tests to skip. No skipped test hides a bug.
 /// Without KVM, the CPU is too slow for the leases of floating IPs, for a flood, and for the packet rate of
-/// the restart test. Linux 6.1 has no tcx, and does not count the entries of a map.
+/// the restart test.
 const TARGETS: [(&str, &str); 4] = [
-    (
-        "ebpf",
-        "--skip with_tcx --skip memory_per_flow --skip syn_flood --skip loses_no_packet",
-    ),
+    ("ebpf", "--skip syn_flood --skip loses_no_packet"),
     ("wireguard", ""),
     ("network", "--skip floating_ip_is_only"),
     ("folders", ""),
 ];
+/// The tests that need a newer kernel than 6.1, each with the first version that has the feature: tcx, and
+/// the memory usage of a map's entries.
+const MIN_VERSIONS: [(&str, (u32, u32)); 2] = [("with_tcx", (6, 6)), ("memory_per_flow", (6, 4))];
 /// The tests of `folders` that depend on the kernel: on its tracer, its reflinks and its time stamps.
 const KERNEL_DEPENDENT_TESTS: &str = "traced freeze_reads mmap";
 /// The target that runs `vm/swarm.sh` with a release build.
 const SWARM: &str = "swarm";
-/// The target that migrates two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is
-/// named.
+/// The target that migrates two machines from Docker Swarm to Skep (`vm/mesh.rs`).
 const MACHINES: &str = "machines";
-const TARGET_NAMES: [&str; TARGETS.len() + 2] = [
+/// The target that makes a smoke run of `bench net` (`vm/cluster.rs`).
+const BENCH: &str = "bench";
+/// The target that checks the oracle's expectations for Docker's routing mesh (`vm/cluster.rs`).
+const ORACLE: &str = "oracle";
+/// These targets run only if they are named, and only on this machine's architecture.
+const ON_REQUEST: [&str; 3] = [MACHINES, BENCH, ORACLE];
+/// The targets that run the agent.
+const WITH_PROGRAM: [&str; 3] = [SWARM, MACHINES, BENCH];
+const TARGET_NAMES: [&str; TARGETS.len() + 4] = [
     TARGETS[0].0,
     TARGETS[1].0,
     TARGETS[2].0,
     TARGETS[3].0,
     SWARM,
     MACHINES,
+    BENCH,
+    ORACLE,
 ];
 const TEST_MEMORY: &str = "6G";
 /// The smallest host that `docs/guides/install.md` allows.
@@ -68,15 +78,16 @@ pub struct Options {
     /// The architecture of the virtual machine.
     #[arg(long, value_enum, default_value_t = Architecture::NATIVE)]
     arch: Architecture,
-    /// The targets `swarm` and `machines` run this program instead of a new release build.
+    /// The targets `swarm`, `machines` and `bench` run this program instead of a new release build.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
     /// Like --program, but with the programs in this Debian package.
     #[arg(long, value_name = "PACKAGE", conflicts_with = "program")]
     deb: Option<PathBuf>,
-    /// Boots the kernel in this Debian package instead of the cloud kernel, such as one with pages of 16 KiB.
+    /// Boots the kernel in this Debian package instead of the cloud kernel. The package is a file, or a name
+    /// that apt knows, such as linux-image-6.12-cloud-amd64.
     #[arg(long, value_name = "PACKAGE")]
-    kernel: Option<PathBuf>,
+    kernel: Option<String>,
     /// Uses KVM, which is many times faster where it is available.
     #[arg(long)]
     kvm: bool,
@@ -85,7 +96,7 @@ pub struct Options {
 impl Options {
     fn is_selected(&self, target: &str) -> bool {
         match self.targets.is_empty() {
-            true if target == MACHINES => false,
+            true if ON_REQUEST.contains(&target) => false,
             // The swarm has no tests with names that a filter could match.
             true => target != SWARM || self.filters.is_empty(),
             false => self.targets.iter().any(|name| name == target),
@@ -102,14 +113,16 @@ pub fn run(options: &Options) -> Result<()> {
     );
     ensure!(
         (options.program.is_none() && options.deb.is_none())
-            || options.is_selected(SWARM)
-            || options.is_selected(MACHINES),
-        "only the targets swarm and machines use --program or --deb"
+            || WITH_PROGRAM.iter().any(|target| options.is_selected(target)),
+        "only the targets {} use --program or --deb",
+        WITH_PROGRAM.join(", ")
     );
-    ensure!(
-        options.arch.is_native() || !options.is_selected(MACHINES),
-        "the target machines cannot run on another architecture"
-    );
+    for target in ON_REQUEST {
+        ensure!(
+            options.arch.is_native() || !options.is_selected(target),
+            "the target {target} cannot run on another architecture"
+        );
+    }
     setup::install_cross_compiler(options.arch)?;
     let purposes: &[Purpose] = match options.arch.is_native() {
         true => Purpose::TEST,
@@ -138,6 +151,8 @@ pub fn run(options: &Options) -> Result<()> {
     }
     if !options.arch.is_native() {
         machine.cpu_mode = CpuMode::InstructionCounted;
+    } else if !options.kvm && !TARGETS.iter().any(|(name, _)| options.is_selected(name)) {
+        machine.cpu_mode = CpuMode::Reduced;
     }
     run_tests(&machine, options)
 }
@@ -164,15 +179,21 @@ fn program(options: &Options) -> Result<Program> {
     Ok(program)
 }
 
-fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
+/// Copies all programs to the machine's directory, because the guest does not see all directories of this
+/// machine. Returns the path of `skep`.
+fn copy_programs(machine: &Machine, options: &Options) -> Result<PathBuf> {
     let program = program(options)?;
-    // The guest does not see all directories of this machine.
     let copy = machine.dir.join("skep");
     fs::copy(&program.path, &copy).with_context(|| format!("copy {}", program.path.display()))?;
     for name in build_agent::COMPANIONS {
         let path = build_agent::companion(&program.path, name)?;
         fs::copy(&path, machine.dir.join(name)).with_context(|| format!("copy {}", path.display()))?;
     }
+    Ok(copy)
+}
+
+fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
+    let copy = copy_programs(machine, options)?;
     let command = format!("sh xtask/src/vm/swarm.sh {}", quote(&copy.to_string_lossy()));
     let what = format!("a swarm on Linux {}", machine.kernel.release);
     step::timed(&what, || machine::run(machine, SWARM_MEMORY, &[command]))
@@ -180,6 +201,12 @@ fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
 
 fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
     let mut commands = Vec::new();
+    let mut too_new = String::new();
+    for (test, version) in MIN_VERSIONS {
+        if !machine.kernel.is_at_least(version)? {
+            too_new += &format!(" --skip {test}");
+        }
+    }
     for (name, skipped) in TARGETS.into_iter().filter(|(name, _)| options.is_selected(name)) {
         build_ebpf::run()?;
         let program = step::timed(&format!("build the tests of {name}"), || {
@@ -195,12 +222,19 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
             true => KERNEL_DEPENDENT_TESTS.to_string(),
             false => options.filters.join(" "),
         };
-        commands.push(format!("{helpers} {program} {skipped} {filters}"));
+        commands.push(format!("{helpers} {program} {skipped}{too_new} {filters}"));
     }
     if options.is_selected(MACHINES) {
         build_ebpf::run()?;
         let tests = step::timed("build the tests of machines", || build(MACHINES, options.arch))?;
         commands.push(mesh::command(&program(options)?.path, &tests)?);
+    }
+    if options.is_selected(ORACLE) {
+        let tests = step::timed("build the tests of oracle", || build(ORACLE, options.arch))?;
+        commands.push(cluster::oracle_command(&tests)?);
+    }
+    if options.is_selected(BENCH) {
+        commands.push(cluster::bench_command(&copy_programs(machine, options)?)?);
     }
     if commands.is_empty() {
         return Ok(());

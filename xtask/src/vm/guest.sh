@@ -12,8 +12,8 @@ mount --move /mnt "$WORKSPACE"
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 mount -t bpf bpf /sys/fs/bpf
 mount --bind "$MODULES" /lib/modules
-# Without udev, nothing loads this module on demand.
-modprobe loop
+# Without udev, nothing loads these modules on demand.
+modprobe --all loop tun
 ip link set lo up
 hostname skep-vm
 # Malformed ones, for each program: the millions of other runs would take hours here.

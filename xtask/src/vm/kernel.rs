@@ -1,5 +1,5 @@
-//! Downloads the distribution's cloud kernel for `cargo xtask vm`, and packs the files that the kernel needs
-//! to boot (initramfs).
+//! Downloads the distribution's cloud kernel or another one for `cargo xtask vm`, and packs the files that
+//! the kernel needs to boot (initramfs).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,19 +33,22 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Returns the kernel in `package`, or else the newest cloud kernel that apt knows. The cloud kernel is
-    /// downloaded only once, into `dir`.
-    pub fn get(dir: &Path, architecture: Architecture, package: Option<&Path>) -> Result<Self> {
-        // This package depends on the newest kernel.
-        let newest = format!("linux-image-cloud-{}", architecture.debian_name());
+    /// Returns the kernel in `package`, or else the newest cloud kernel that apt knows. `package` is a file, or
+    /// a name that apt knows. A package is downloaded only once, into `dir`.
+    pub fn get(dir: &Path, architecture: Architecture, package: Option<&str>) -> Result<Self> {
+        let cloud = format!("linux-image-cloud-{}", architecture.debian_name());
+        let (file, name) = match package {
+            Some(file) if is_file_name(file) => (Some(Path::new(file)), cloud.as_str()),
+            name => (None, name.unwrap_or(&cloud)),
+        };
         let rootfs = match architecture.is_native() {
             true => None,
-            false => Some(rootfs::get(dir, architecture, &newest)?),
+            false => Some(rootfs::get(dir, architecture, name)?),
         };
-        let root = match (package, &rootfs) {
-            (Some(package), _) => unpack(dir, package, architecture)?,
+        let root = match (file, &rootfs) {
+            (Some(file), _) => unpack(file, dir.join("chosen"), architecture)?,
             (None, Some(rootfs)) => rootfs.clone(),
-            (None, None) => download(dir, &newest)?,
+            (None, None) => download(dir, name, architecture)?,
         };
         let release = output(Command::new("ls").arg(root.join("lib/modules")))?;
         let kernel = Self {
@@ -72,6 +75,13 @@ impl Kernel {
         Ok(kernel)
     }
 
+    /// Whether the kernel has at least this major and minor version.
+    pub fn is_at_least(&self, version: (u32, u32)) -> Result<bool> {
+        let own =
+            parse_version(&self.release).with_context(|| format!("{} is no kernel release", self.release))?;
+        Ok(own >= version)
+    }
+
     pub fn image(&self) -> PathBuf {
         self.root.join("boot").join(format!("vmlinuz-{}", self.release))
     }
@@ -85,7 +95,7 @@ impl Kernel {
         self.root.join("lib/modules")
     }
 
-    /// Packs the initramfs: busybox, the init script, and the modules in load order.
+    /// Packs the initramfs: busybox, the init script, and the modules in load order. busybox decompresses them.
     fn pack_initramfs(&self) -> Result<()> {
         let dir = self.root.join("initial");
         fs::create_dir_all(dir.join("modules"))?;
@@ -126,29 +136,45 @@ impl Kernel {
     }
 }
 
-/// Unpacks the package that `newest` depends on into a directory below `dir`, and returns that directory.
-fn download(dir: &Path, newest: &str) -> Result<PathBuf> {
-    let depends = output(Command::new("apt-cache").args(["depends", newest]))?;
-    let mut packages = depends
+/// Whether `package` is a path, and not the name of a package.
+fn is_file_name(package: &str) -> bool {
+    package.contains('/') || Path::new(package).extension().is_some_and(|end| end == "deb")
+}
+
+fn parse_version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|character: char| !character.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+/// Unpacks the package `name` into a directory below `dir`, and returns that directory. For a metapackage,
+/// takes the kernel that it depends on.
+fn download(dir: &Path, name: &str, architecture: Architecture) -> Result<PathBuf> {
+    let depends = output(Command::new("apt-cache").args(["depends", name]))
+        .with_context(|| format!("apt knows no package {name}"))?;
+    let package = depends
         .lines()
-        .filter_map(|line| line.trim().strip_prefix("Depends: "));
-    let package = packages
-        .next_back()
-        .with_context(|| format!("apt knows no {newest}: {depends}"))?;
+        .filter_map(|line| line.trim().strip_prefix("Depends: "))
+        .find(|dependency| dependency.starts_with("linux-image-"))
+        .unwrap_or(name);
     let root = dir.join(package);
     if !root.exists() {
-        let script = r#"apt-get download "$0" && dpkg-deb --extract "$0"_*.deb "$0.new" && rm "$0"_*.deb && mv "$0.new" "$0""#;
+        let scratch = tempfile::tempdir_in(dir)?;
+        let script = r#"apt-get download "$0" && mv ./*.deb kernel.deb"#;
         let mut shell = Command::new("sh");
         step::run_quiet(
             "download the kernel",
-            shell.args(["-c", script, package]).current_dir(dir),
+            shell.args(["-c", script, package]).current_dir(&scratch),
         )?;
+        let file = scratch.path().join("kernel.deb");
+        let unpacked =
+            unpack(&file, scratch.path().join("root"), architecture).context(package.to_string())?;
+        fs::rename(unpacked, &root).with_context(|| format!("make {}", root.display()))?;
     }
     Ok(root)
 }
 
-/// Unpacks a kernel's package into a directory below `dir`, and returns that directory.
-fn unpack(dir: &Path, package: &Path, architecture: Architecture) -> Result<PathBuf> {
+/// Replaces the directory `root` with the files of a kernel's package, and returns it.
+fn unpack(package: &Path, root: PathBuf, architecture: Architecture) -> Result<PathBuf> {
     let package_arch = output(
         Command::new("dpkg-deb")
             .arg("--field")
@@ -161,7 +187,6 @@ fn unpack(dir: &Path, package: &Path, architecture: Architecture) -> Result<Path
         package.display(),
         architecture.debian_name()
     );
-    let root = dir.join("chosen");
     // Since Debian 13, the modules are in /usr/lib.
     let script = r#"rm -rf "$1"; dpkg-deb --extract "$0" "$1"; [ -e "$1/lib" ] || ln -s usr/lib "$1/lib""#;
     step::run_quiet(
@@ -178,4 +203,23 @@ fn unpack(dir: &Path, package: &Path, architecture: Architecture) -> Result<Path
 
 fn output(command: &mut Command) -> Result<String> {
     command::run(command, TIMEOUT)?.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_compare_as_numbers() {
+        assert_eq!(parse_version("6.1.0-59-cloud-amd64"), Some((6, 1)));
+        assert!(parse_version("6.12.122+deb12-cloud-amd64") > Some((6, 6)));
+        assert_eq!(parse_version("6.17-rc1"), Some((6, 17)));
+        assert_eq!(parse_version("modules"), None);
+    }
+
+    #[test]
+    fn a_package_is_a_file_or_a_name() {
+        assert!(is_file_name("kernel.deb") && is_file_name("./kernel"));
+        assert!(!is_file_name("linux-image-6.12.122+deb12-cloud-amd64"));
+    }
 }

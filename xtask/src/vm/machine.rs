@@ -15,6 +15,8 @@ use crate::step;
 
 const GUEST_SCRIPT: &str = include_str!("guest.sh");
 const CPUS: &str = "2";
+/// Without `tsc=reliable`, a guest with two CPUs reads the time from the emulated HPET.
+const REDUCED_KERNEL_OPTIONS: &str = " tsc=reliable mitigations=off init_on_alloc=0 cryptomgr.notests";
 const BEGIN_MARKER: &str = "skep-vm: begin";
 const END_MARKER: &str = "skep-vm: end ";
 
@@ -27,6 +29,9 @@ const FOREIGN_PACKETS: u32 = 100_000;
 pub enum CpuMode {
     Kvm,
     Emulated,
+    /// Emulated, without the features of amd64 and of the kernel that are slow to emulate. For tests that
+    /// mostly start programs.
+    Reduced,
     /// Emulated, and the guest's clock counts 2 ns for each instruction (QEMU's `-icount`). So the timeouts
     /// of dockerd and of the tests do not depend on how slow the emulation is.
     InstructionCounted,
@@ -122,6 +127,7 @@ fn follow_console(console: impl BufRead) -> Result<Option<u32>> {
 fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     let kernel = &machine.kernel;
     let (board, cpu, console) = match kernel.architecture {
+        Architecture::Amd64 if machine.cpu_mode == CpuMode::Reduced => ("q35", "qemu64", "ttyS0"),
         Architecture::Amd64 => ("q35", "max", "ttyS0"),
         Architecture::Arm64 if machine.cpu_mode == CpuMode::Kvm => ("virt,gic-version=max", "max", "ttyAMA0"),
         // The processor of a Raspberry Pi 5. It supports pages of 4, 16 and 64 KiB.
@@ -139,7 +145,7 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     command.args(["-machine", &format!("{board},memory-backend=memory"), "-cpu", cpu]);
     match machine.cpu_mode {
         CpuMode::Kvm => command.args(["-accel", "kvm"]),
-        CpuMode::Emulated => command.args(["-accel", "tcg,thread=multi"]),
+        CpuMode::Emulated | CpuMode::Reduced => command.args(["-accel", "tcg,thread=multi"]),
         CpuMode::InstructionCounted => command.args(["-accel", "tcg,thread=single", "-icount", "shift=1"]),
     };
     command.args(["-smp", CPUS, "-m", size, "-object", &memory]);
@@ -152,6 +158,9 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     command.arg("-kernel").arg(kernel.image());
     command.arg("-initrd").arg(kernel.initramfs());
     let mut line = format!("console={console} quiet panic=-1 skep-vm={}", script.display());
+    if machine.cpu_mode == CpuMode::Reduced {
+        line += REDUCED_KERNEL_OPTIONS;
+    }
     if let Some(tree) = &kernel.rootfs {
         line += &format!(" skep-root={}", tree.display());
     }
