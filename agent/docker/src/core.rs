@@ -1,9 +1,10 @@
 //! Pure functions and types about containers (their state, secrets and configs), Docker's network driver
-//! protocol, and the supported releases of the Engine.
+//! protocol, the supported releases of the Engine, and the IPsec entries of its Swarm mode.
 
 pub mod autostart;
 pub mod container;
 pub mod driver_protocol;
 pub mod engine_version;
 pub mod secret_files;
+pub(crate) mod swarm_ipsec;
 pub mod userns_remap;

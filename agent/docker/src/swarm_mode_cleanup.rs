@@ -1,6 +1,8 @@
 //! Removes leftovers of Docker's Swarm mode that would interfere with Skep: the namespaces of overlay
-//! networks, and the NAT rules of published ports. dockerd often exits before it has removed them, and never
-//! removes them outside of Swarm mode.
+//! networks, the NAT rules of published ports, and the IPsec entries and rules of encrypted networks. dockerd
+//! often exits before it has removed them, and never removes them outside of Swarm mode.
+
+mod ipsec;
 
 use std::fs;
 use std::io::ErrorKind;
@@ -22,6 +24,8 @@ pub async fn remove_leftovers() -> anyhow::Result<Vec<String>> {
     if flush_port_rules().await? {
         removed.push(format!("the rules in {CHAIN}"));
     }
+    // IPsec goes last. Without it, an overlay that still existed would send clear text.
+    removed.extend(ipsec::remove().await?);
     Ok(removed)
 }
 
