@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 
 use skep_migrate_common::loss::Loss;
 use skep_model::*;
+use skep_orchestrator::network::encryption::ENCRYPTED_OPTION;
 use skep_orchestrator::state::{ClusterState, is_job, mode_of, node_name, replicas_of};
 
 use self::desired::{DesiredState, docker_node, keep_volume_names};
@@ -110,13 +111,29 @@ impl Comparison<'_> {
         if let Some(user) = self.unchanged_user(&dependency) {
             let text =
                 format!("{title}: Docker keeps its own version, because the service {user} uses it there");
-            self.difference.notes.add_loss(Loss::Objects, text);
+            match self.lacks_encryption(&step) {
+                true => {
+                    let text = format!("{text}. That version is not encrypted");
+                    self.difference.notes.add_loss(Loss::Protection, text);
+                }
+                false => self.difference.notes.add_loss(Loss::Objects, text),
+            }
             return;
         }
         if self.exists(&title) {
             self.remove(dependency);
         }
         self.difference.steps.push(step);
+    }
+
+    /// Whether `step` creates an encrypted network, and Docker's network of that name is not encrypted.
+    fn lacks_encryption(&self, step: &Step) -> bool {
+        let Step::CreateNetwork(spec) = step else {
+            return false;
+        };
+        let is_encrypted = |spec: &NetworkSpec| spec.options.contains_key(ENCRYPTED_OPTION);
+        let existing = self.current.networks.get(&spec.name);
+        is_encrypted(spec) && !existing.is_some_and(|network| is_encrypted(&network.spec))
     }
 
     fn compare_networks(&mut self) {

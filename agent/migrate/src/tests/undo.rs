@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::indexed_table::Edit;
+use skep_orchestrator::network::encryption;
 use skep_orchestrator::state::ClusterState;
 
 use super::*;
@@ -124,6 +126,49 @@ fn a_scope_leaves_other_services_alone() {
         "create service blog_app",
     ];
     assert_eq!(steps(&all(&skep, &old)), expected);
+}
+
+#[test]
+fn partial_undo_gives_up_encryption_only_with_consent() {
+    let (mut skep, mut old) = both("one");
+    remove_from_docker(&mut old, "blog_app");
+    let blog = Scope::Services(BTreeSet::from(["blog_app".to_string()]));
+    let losses = |skep: &ClusterState, old: &OldSwarm| {
+        let notes = compare(skep, old, &blog).unwrap().notes.left_behind;
+        Vec::from_iter(notes.iter().map(|note| note.kind))
+    };
+    assert_eq!(losses(&skep, &old), []);
+
+    let mut encrypt_all = skep.clone();
+    let cluster = Arc::make_mut(encrypt_all.cluster.as_mut().unwrap());
+    cluster
+        .spec
+        .labels
+        .insert(encryption::LABEL.into(), "always".into());
+    assert_eq!(losses(&encrypt_all, &old), [Loss::Protection]);
+
+    // Skep has an encrypted network with the name of one that a service in Docker still uses.
+    let target = service(&mut skep, "shop_web").spec.task.networks[0]
+        .target
+        .clone();
+    let mut network = Network::clone(&skep.networks[&target]);
+    network.id = "new".into();
+    network
+        .spec
+        .options
+        .insert(encryption::ENCRYPTED_OPTION.into(), String::new());
+    skep.networks.insert("new".into(), Arc::new(network));
+    skep.networks.remove(&target);
+    let mut attachments = service(&mut skep, "shop_web").spec.task.networks[..1].to_vec();
+    attachments[0].target = "new".into();
+    service(&mut skep, "blog_app").spec.task.networks = attachments;
+    let existing = old
+        .networks
+        .iter_mut()
+        .find(|network| network.id == target)
+        .unwrap();
+    existing.spec.options.remove(encryption::ENCRYPTED_OPTION);
+    assert_eq!(losses(&skep, &old), [Loss::Protection]);
 }
 
 #[test]
@@ -258,9 +303,9 @@ fn skep_only_features_are_reported_and_not_written() {
     assert_eq!(steps(&difference), [""; 0]);
     let named = [
         "service shop_web: Docker ignores skep.ingress.allow",
+        "skep.network.encrypt",
         "the gateway",
         "skep-backup-key",
-        "skep.network.encrypt",
         "autolock",
     ];
     assert_eq!(

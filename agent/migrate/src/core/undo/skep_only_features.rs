@@ -100,6 +100,13 @@ pub fn add_notes(
             notes.differences.push(text);
         }
     }
+    // This also concerns an undo of only some services.
+    if encryption::is_always_encrypted(skep) {
+        let label = encryption::LABEL;
+        let text =
+            format!("the swarm's label {label}: Docker encrypts only networks with the option `encrypted`");
+        notes.add_loss(Loss::Protection, text);
+    }
     if let Some(cluster) = skep.cluster.as_ref().filter(|_| scope.is_everything()) {
         note_objects(skep, desired, notes);
         note_settings(cluster, &docker.cluster, notes);
@@ -178,13 +185,9 @@ fn note_objects(skep: &ClusterState, desired: &NormalizedState, notes: &mut Note
 fn note_settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
     for key in cluster.spec.labels.keys().filter(|key| is_skep_label(key)) {
         let (kind, text) = match key.as_str() {
-            // Each service with an allow list already has its own note.
-            skep_model::allow_list::LABEL => continue,
+            // `add_notes` covers these labels.
+            skep_model::allow_list::LABEL | encryption::LABEL => continue,
             EGRESS_LABEL => (Loss::Protection, "Docker does not limit where services connect"),
-            encryption::LABEL => (
-                Loss::Protection,
-                "Docker encrypts only networks with the option `encrypted`",
-            ),
             _ => (Loss::Features, "Docker has no such setting"),
         };
         notes.add_loss(kind, format!("the swarm's label {key}: {text}"));
