@@ -112,11 +112,13 @@ const IN_UNDO: &[Cut] = &[
 fn under_requests(swarm: &Swarm) -> Result<()> {
     let first = swarm.first();
     let ids = first.sh(SERVICE_IDS)?;
+    refuses_a_closed_tunnel_port(swarm)?;
     let plan = migrate(swarm, "plan", None)?;
     for line in [
         "1. machine3 moves.",
         "stack shop pauses for about",
         "stack spare, stack vault (on shared)",
+        "web_app, web_proxy: forwarded ports are not encrypted",
     ] {
         ensure!(plan.contains(line), "the plan lacks {line:?}");
     }
@@ -150,6 +152,30 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
         "{} requests failed: {:?}",
         failed.len(),
         failed.iter().take(20).collect::<Vec<_>>()
+    );
+    Ok(())
+}
+
+/// The stack `web` has an encrypted network. Like ufw, the rule admits replies.
+fn refuses_a_closed_tunnel_port(swarm: &Swarm) -> Result<()> {
+    let first = swarm.first();
+    let third = swarm.machines.machine(3);
+    let rule = format!(
+        "INPUT -s {} -p udp --dport 7948 -m conntrack --ctstate NEW -j DROP",
+        swarm.machines.machine(2).address()
+    );
+    third.sh(&format!("iptables -I {rule}"))?;
+    let output = first.run(&["skep", "migrate", "run", "--yes"])?;
+    third.sh(&format!("iptables -D {rule}"))?;
+    let names_port = output
+        .stderr
+        .trim()
+        .ends_with(" s: UDP 7948 of machine3 is closed to machine2");
+    ensure!(output.code == 1 && names_port, "{output}");
+    let files = first.sh("ls -d /var/lib/docker/swarm*")?;
+    ensure!(
+        files == "/var/lib/docker/swarm",
+        "the migration has begun: {files}"
     );
     Ok(())
 }

@@ -11,7 +11,8 @@ use skep_network::port_forwarding::core::table::{ForwardedPort, Transport};
 use skep_orchestrator::floating_ip::ADDRESS_LABEL;
 use skep_orchestrator::gateway::is_gateway;
 use skep_orchestrator::network::allow_list::AllowLists;
-use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::network::encryption::{is_encrypted, is_mesh_encrypted};
+use skep_orchestrator::state::{ClusterState, networks_of};
 
 use super::service_requirements::is_disabled;
 
@@ -120,16 +121,71 @@ pub fn plan_notes(state: &ClusterState) -> Vec<String> {
             Vec::from_iter(hidden).join(", ")
         ));
     }
+    lines.extend(encryption_note(state));
     lines
+}
+
+/// Names the services with forwarded ports whose users may expect encryption between hosts.
+fn encryption_note(state: &ClusterState) -> Option<String> {
+    let expects_encryption = |service: &Service| {
+        let networks = networks_of(&service.spec).iter();
+        let mut networks = networks.filter_map(|attachment| state.networks.get(&attachment.target));
+        is_mesh_encrypted(state) || networks.any(|network| is_encrypted(state, network))
+    };
+    let is_forwarded = |service: &Service| service.ports.iter().any(|port| transport(service, port).is_ok());
+    let services = state.services.values();
+    let services = services.filter(|service| is_forwarded(service) && expects_encryption(service));
+    let names: BTreeSet<&str> = services.map(|service| service.spec.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "{}: forwarded ports are not encrypted between hosts, even with an encrypted network. If such a service's \
+             clients send clear text that must not pass between hosts, give it the label {LABEL}=false",
+            Vec::from_iter(names).join(", ")
+        )
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use skep_model::Node;
+    use skep_model::{Network, Node};
+    use skep_orchestrator::network::encryption::ENCRYPTED_OPTION;
 
     use super::*;
+
+    #[test]
+    fn plan_names_forwarded_ports_of_encrypted_networks() {
+        let is_named = |encrypted: &str, forwards: &str| {
+            let mut state = ClusterState::default();
+            for id in ["ingress", "attached", "other"] {
+                let mut network = Network::default();
+                network.spec.ingress = id == "ingress";
+                if id == encrypted {
+                    network
+                        .spec
+                        .options
+                        .insert(ENCRYPTED_OPTION.into(), String::new());
+                }
+                state.networks.insert(id.into(), Arc::new(network));
+            }
+            let mut service = Service::default();
+            service.spec.name = "web".to_string();
+            service.spec.labels.insert(LABEL.into(), forwards.into());
+            service.spec.task.networks = vec![Default::default()];
+            service.spec.task.networks[0].target = "attached".into();
+            service.ports.push(PortConfig {
+                published_port: 80,
+                ..PortConfig::default()
+            });
+            state.services.insert("s".into(), Arc::new(service));
+            plan_notes(&state)
+                .concat()
+                .contains("web: forwarded ports are not encrypted")
+        };
+        assert!(is_named("attached", "true") && is_named("ingress", "true"));
+        assert!(!is_named("other", "true") && !is_named("attached", "false"));
+    }
 
     #[test]
     fn a_route_that_admits_the_hosts_is_not_opened() {

@@ -6,6 +6,7 @@
 //! - `multi_host/progress_record.rs` persists the progress between two runs.
 //! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/request_handler.rs` handles
 //!   the requests of `multi_host/protocol.rs` there.
+//! - `multi_host/tunnel_ports.rs` checks first that encrypted networks will work between the hosts.
 //! - `multi_host/migrator.rs` polls both swarms, and keeps the hosts' port forwarding up to date.
 //! - `multi_host/baseline.rs` records the running tasks before each step, and compares them at the end.
 //! - `multi_host/step.rs` executes a step, and `multi_host/undo.rs` rolls back. Both change roles in the old
@@ -20,6 +21,7 @@ mod protocol;
 pub mod request_handler;
 mod role_changes;
 mod step;
+mod tunnel_ports;
 mod undo;
 
 use std::collections::BTreeSet;
@@ -118,6 +120,7 @@ async fn open(
         address: host.address,
     };
     migrator.record.inputs.firewalls = migrator.call_all(&migrator.record.hosts, check).await?;
+    migrator.check_tunnel_ports(&old).await?;
     let inventories = migrator.inventories().await?;
     migrator.set_inventories(inventories);
     let mut inputs = migrator.record.inputs.clone();

@@ -1,5 +1,5 @@
-//! The connection to one host of a migration: a `skep migrate serve` process, started through SSH. Skep opens
-//! no port for a migration, so only someone who may log in as root can control a host.
+//! The connection to one host of a migration: a `skep migrate serve` process, started through SSH. No other
+//! port accepts requests, so only someone who may log in as root can control a host.
 
 use std::process::Stdio;
 use std::time::Duration;

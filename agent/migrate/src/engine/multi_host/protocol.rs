@@ -3,7 +3,7 @@
 //! Requests and responses contain secrets, and are never logged.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,6 +27,18 @@ pub enum HostRequest {
     },
     /// Returns the host's rules in `DOCKER-USER`.
     Firewall,
+    /// Listens for probes on the UDP ports of encrypted networks. Returns the host's data path address.
+    OpenTunnelPorts {
+        address: IpAddr,
+    },
+    /// Sends a probe that names `sender` to each target.
+    SendProbes {
+        sender: NodeId,
+        targets: Vec<SocketAddr>,
+    },
+    /// Returns the sender and the port of each probe that has arrived since `OpenTunnelPorts`.
+    ReceivedProbes,
+    CloseTunnelPorts,
     /// Returns the data for estimating the downtime of the host's containers.
     Measure,
     /// Returns the host's task containers and volumes.

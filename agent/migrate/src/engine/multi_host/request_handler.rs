@@ -3,7 +3,7 @@
 //! (`single_host.rs`): Docker's `swarm` directory is renamed, never deleted.
 
 use std::fs::{self, File};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -37,6 +37,7 @@ use crate::engine::docker_daemon::{
 use crate::engine::engine_api::EngineApi;
 use crate::engine::host_firewall::host_rules;
 use crate::engine::{downtime_probe, inventory, prune_holds, swarm_dir_backup};
+use crate::io::udp_probes::{self, ProbeListener};
 
 /// The lock file that is held while the host switches swarms. It is needed because the process of an
 /// interrupted command may still be running.
@@ -49,10 +50,11 @@ pub async fn run() -> anyhow::Result<()> {
     let swarm_dir = docker_swarm_dir().await;
     let mut requests = BufReader::new(stdin()).lines();
     let mut responses = stdout();
+    let mut listener = ProbeListener::default();
     while let Some(line) = requests.next_line().await? {
         // Discard serde's error, because it would quote the request.
         let request = serde_json::from_str(&line).ok().context("invalid request")?;
-        let response = handle_request(request, &swarm_dir)
+        let response = handle_request(request, &swarm_dir, &mut listener)
             .await
             .map_err(|error| format!("{error:#}"));
         let line = format!("{RESPONSE_PREFIX}{}\n", serde_json::to_string(&response)?);
@@ -62,7 +64,11 @@ pub async fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::Result<Value> {
+async fn handle_request(
+    host_request: HostRequest,
+    swarm_dir: &Path,
+    listener: &mut ProbeListener,
+) -> anyhow::Result<Value> {
     match host_request {
         HostRequest::Version => return Ok(json!(VERSION)),
         HostRequest::Status => return Ok(json!(host_status(swarm_dir).await?)),
@@ -71,6 +77,14 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
             return Ok(json!(host_rules().await?));
         }
         HostRequest::Firewall => return Ok(json!(host_rules().await?)),
+        HostRequest::OpenTunnelPorts { address } => {
+            let address = data_path_address(swarm_dir, address)?;
+            listener.open(address)?;
+            return Ok(json!(address));
+        }
+        HostRequest::SendProbes { sender, targets } => udp_probes::send(&sender, &targets)?,
+        HostRequest::ReceivedProbes => return Ok(json!(listener.received()?)),
+        HostRequest::CloseTunnelPorts => listener.close(),
         HostRequest::Measure => return Ok(json!(downtime_probe::measure_containers(&[]).await?)),
         HostRequest::Inventory => return Ok(json!(inventory::read().await?)),
         HostRequest::Hold(images) => return Ok(json!(prune_holds::acquire(&images).await?)),
@@ -201,6 +215,18 @@ async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
         "no interface has the node's address {data_path}. Hosts behind NAT cannot move host by host"
     );
     takeover::check().await
+}
+
+/// Returns the address at which other hosts will reach this host's tunnel.
+fn data_path_address(swarm_dir: &Path, seen: IpAddr) -> anyhow::Result<IpAddr> {
+    let options = addresses(swarm_dir, seen)?;
+    let advertised = options.advertise.parse().map(|address: SocketAddr| address.ip());
+    let address = options.data_path.parse().or(advertised).unwrap_or(seen);
+    Ok(if is_local_address(address, &interfaces()?) {
+        address
+    } else {
+        seen
+    })
 }
 
 /// Returns the addresses with which the host joined Docker Swarm. `seen` is the host's address as the old
