@@ -22,6 +22,7 @@ use crate::client::Client;
 use crate::command::{self, Output};
 use crate::namespaces::Namespaces;
 use crate::runs::{Process, Run};
+use crate::sniffer::Sniffer;
 use crate::swarm::Docker;
 use crate::{images, network, testbox, wait};
 
@@ -128,6 +129,12 @@ impl Machines {
     /// Machine `number`, from 1 on.
     pub fn machine(&self, number: usize) -> &Machine {
         &self.all[number - 1]
+    }
+
+    /// Starts to count the frames on the switch that contain `marker`.
+    pub fn capture(&self, marker: &str) -> Result<Sniffer> {
+        let first = self.machine(1);
+        Sniffer::start_on(&first.switch, &first.testbox, marker)
     }
 
     /// Runs `work` on all machines in parallel.

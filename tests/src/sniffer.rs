@@ -1,11 +1,14 @@
 //! Checks whether a network is encrypted. Captures on the test cluster's switch, and counts the packets in
 //! which the test server's response is readable. The capturing program is in `tests/testbox/src/sniffer.rs`.
 
+use std::path::Path;
+
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 use crate::client::Background;
 use crate::cluster::Cluster;
+use crate::namespaces::Namespaces;
 
 /// Text that appears in every response of the test server, and nowhere else.
 const MARKER: &str = "\"client_port\"";
@@ -15,7 +18,7 @@ const MARKER: &str = "\"client_port\"";
 pub struct CaptureStats {
     /// Frames of any kind.
     pub frames: u64,
-    /// Frames in which a response from the test server is readable, with any encapsulation.
+    /// Frames in which the marker is readable, with any encapsulation.
     pub readable: u64,
 }
 
@@ -24,8 +27,13 @@ pub struct Sniffer(Background);
 
 impl Sniffer {
     pub fn start(cluster: &Cluster) -> Result<Self> {
-        let mut command = cluster.switch.command(&cluster.settings.testbox);
-        command.args(["overhear", "--text", MARKER]);
+        Self::start_on(&cluster.switch, &cluster.settings.testbox, MARKER)
+    }
+
+    /// Counts the frames on `switch` that contain `marker`.
+    pub(crate) fn start_on(switch: &Namespaces, testbox: &Path, marker: &str) -> Result<Self> {
+        let mut command = switch.command(testbox);
+        command.args(["overhear", "--text", marker]);
         let mut load = Background::spawn(command)?;
         let line = load.line()?;
         ensure!(line.trim() == "ready", "the listener said {line:?}");

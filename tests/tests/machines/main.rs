@@ -5,7 +5,8 @@
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
 //! One more stops in the middle of an upgrade (`unpacked_package.rs`).
-//! If the kernel has IPVS, two machines then migrate with Docker's routing mesh (`migrate_routing_mesh.rs`).
+//! In a virtual machine, two machines migrate with Docker's routing mesh and an encrypted network
+//! (`migrate_routing_mesh.rs`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program
 //! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a

@@ -1,8 +1,12 @@
 //! Tests a move of two machines under requests to a port in Docker's routing mesh. The test first measures
 //! how many requests a drain of the worker loses in Docker Swarm alone. The move must not lose more.
+//! The test then undoes the move. All the time, tasks use a virtual IP on an encrypted network
+//! (`migrate_routing_mesh/encryption.rs`).
 //!
-//! Docker's routing mesh needs IPVS in the kernel. `cargo xtask vm --target machines` runs this test on a
-//! kernel that has IPVS.
+//! Docker needs IPVS and ESP in the kernel for that. `cargo xtask vm --target machines` runs this test on a
+//! kernel that has both.
+
+mod encryption;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -18,14 +22,26 @@ use skep_tests::suite::{self, Test, slow};
 use skep_tests::wait::every;
 
 use crate::migrate_multi_host::{allow_ssh, with_diagnostics};
-use crate::{DEFAULT_TIMEOUT, boot, install};
+use crate::{DEFAULT_TIMEOUT, boot_bare, install, package};
 
 const TESTS: &[Test<Machines>] = &[slow(
-    "migration_loses_no_more_than_a_drain_in_dockers_mesh",
-    |machines| with_diagnostics(machines, || compare(machines)),
+    "mesh_and_encrypted_network_migrate_and_roll_back",
+    |machines| with_diagnostics(machines, || migrate_and_undo(machines)),
 )];
 
 const PORT: u16 = 8080;
+/// Each task of `peer` sends datagrams to the virtual IP of `app` from its start on, and logs the replies.
+const STACK: &str = r#"version: "3.8"
+services:
+  app: {image: skep-test, ports: ["8080:80"], deploy: {replicas: 2}}
+  peer:
+    image: skep-test
+    init: true
+    command: sh -c "until skep-testbox udp web_app:80 --count 1000000 --interval-ms 500; do sleep 1; done"
+    deploy: {mode: global}
+networks: {default: {driver_opts: {encrypted: ""}}}"#;
+/// Lists a machine's containers of the service `app`.
+const APP_CONTAINERS: &str = "docker ps --quiet --filter label=com.docker.swarm.service.name=web_app";
 /// Runs a command in the machine's cgroup, which has Skep's socket programs. The harness's commands are
 /// outside of that cgroup.
 const INSIDE: &str = "systemd-run --quiet --wait --pipe";
@@ -60,14 +76,15 @@ struct Request {
     reply: Reply,
 }
 
-/// The kernel must have IPVS loaded.
+/// The kernel must have the modules of `xtask/src/vm/mesh.rs` loaded.
 pub fn run() -> ExitCode {
     suite::run(make, TESTS)
 }
 
 /// Makes a Docker swarm of a manager and a worker, with Skep installed.
 fn make() -> Result<Machines> {
-    let machines = boot(&[0; 2])?;
+    let package = package("SKEP_PACKAGE")?;
+    let machines = boot_bare(&[0; 2])?;
     println!("two machines in {:.1?}", machines.built_in);
     allow_ssh(&machines)?;
     let first = machines.machine(1);
@@ -75,17 +92,62 @@ fn make() -> Result<Machines> {
     let join = format!("docker swarm join --token {token} {}", first.address());
     machines.machine(2).sh(&join)?;
     first.sh(&format!(
-        r#"echo '{{version: "3.8", services: {{app: {{image: skep-test, ports: ["{PORT}:80"], deploy: {{replicas: 2}}}}}}}}' |
-        docker stack deploy --resolve-image never --compose-file - web"#
+        "echo '{STACK}' | docker stack deploy --resolve-image never --compose-file - web"
     ))?;
     // On a host that is in no swarm yet, the package would take Docker's socket.
-    machines.on_all(|machine| install(machine, "/root/skep.deb"))?;
+    machines.on_all(|machine| {
+        machine.put(&package, "/root/skep.deb")?;
+        install(machine, "/root/skep.deb")
+    })?;
     Ok(machines)
 }
 
-fn compare(machines: &Machines) -> Result<()> {
+fn migrate_and_undo(machines: &Machines) -> Result<()> {
     let first = machines.machine(1);
     wait_for_tasks(machines, [1, 1])?;
+    encryption::check_capture(machines)?;
+    encryption::wait_for_traffic(machines)?;
+    let entries = encryption::HostEntries::plant(machines)?;
+    let drain = drain_in_docker(machines)?;
+
+    let capture = encryption::Capture::start(machines)?;
+    let worker = measure(machines, "machine2 moves", || {
+        let output = migrate(first, "run machine2")?;
+        let warning = "web_app: forwarded ports are not encrypted";
+        ensure!(output.contains(warning), "the plan lacks {warning:?}");
+        Ok(())
+    })?;
+    entries.check_in_docker(first)?;
+    entries.check_in_skep(machines.machine(2))?;
+    let rest = measure(machines, "the stack and machine1 move", || {
+        migrate(first, "run").map(drop)
+    })?;
+    encryption::wait_for_traffic(machines)?;
+    machines.on_all(|machine| entries.check_in_skep(machine))?;
+    check_paths(machines, &rest)?;
+    // One capture starts before the other ends, so that no frame is missed.
+    let undo_capture = encryption::Capture::start(machines)?;
+    capture.finish("the move")?;
+
+    println!("  both machines go back");
+    migrate(first, "undo")?;
+    encryption::wait_for_traffic(machines)?;
+    wait_for_mesh(machines)?;
+    machines.on_all(|machine| entries.check_after_undo(machine))?;
+    undo_capture.finish("the undo")?;
+
+    let by_drain = lost(&drain);
+    let by_move = lost(&worker) + lost(&rest);
+    ensure!(
+        by_move <= by_drain + LOSS_TOLERANCE,
+        "the move lost {by_move} requests, and Docker's own drain lost {by_drain}"
+    );
+    Ok(())
+}
+
+/// Measures a drain of the worker, and then gives the worker a task again.
+fn drain_in_docker(machines: &Machines) -> Result<Vec<Request>> {
+    let first = machines.machine(1);
     let drain = measure(machines, "Docker Swarm drains machine2", || {
         first.sh("docker node update --availability drain machine2")?;
         wait_for_tasks(machines, [2, 0])
@@ -94,10 +156,11 @@ fn compare(machines: &Machines) -> Result<()> {
     wait_for_tasks(machines, [1, 0])?;
     first.sh("docker service scale --detach web_app=2")?;
     wait_for_tasks(machines, [1, 1])?;
+    Ok(drain)
+}
 
-    let worker = measure(machines, "machine2 moves", || migrate(first, "machine2"))?;
-    let rest = measure(machines, "the stack and machine1 move", || migrate(first, ""))?;
-
+/// Checks the paths of the requests during the last steps of the move, and those of local requests afterwards.
+fn check_paths(machines: &Machines, rest: &[Request]) -> Result<()> {
     let has = |machine, way| rest.iter().any(|one| (one.machine, one.way) == (machine, way));
     ensure!(
         has(2, RequestPath::DockersMesh),
@@ -118,12 +181,6 @@ fn compare(machines: &Machines) -> Result<()> {
             ))?;
         }
     }
-    let by_drain = lost(&drain);
-    let by_move = lost(&worker) + lost(&rest);
-    ensure!(
-        by_move <= by_drain + LOSS_TOLERANCE,
-        "the move lost {by_move} requests, and Docker's own drain lost {by_drain}"
-    );
     Ok(())
 }
 
@@ -142,29 +199,42 @@ fn url(machine: &Machine) -> String {
 fn wait_for_tasks(machines: &Machines, counts: [usize; 2]) -> Result<()> {
     let total: usize = counts.iter().sum();
     let probe = || {
-        let running = machines.on_all(|machine| Ok(machine.sh("docker ps --quiet")?.lines().count()))?;
+        let running = machines.on_all(|machine| Ok(machine.sh(APP_CONTAINERS)?.lines().count()))?;
         ensure!(running == counts, "tasks on each machine: {running:?}");
-        for machine in &machines.all {
-            let replies = machines.client.get(&url(machine), 2 * total)?;
-            let by_host = skep_tests::client::count_by_host(&replies)?;
-            ensure!(by_host.len() == total, "{} reaches {by_host:?}", machine.name());
-        }
-        Ok(Some(()))
+        reach_tasks(machines, total).map(Some)
     };
     every(Duration::from_millis(500), "the tasks", DEFAULT_TIMEOUT, probe).map(drop)
 }
 
-/// Runs `skep migrate run`, and shows what it prints.
-fn migrate(manager: &Machine, host: &str) -> Result<()> {
-    let script = format!("exec timeout 900 skep migrate run --yes {host} 2>&1");
+/// Waits until each machine reaches both tasks, wherever they run.
+fn wait_for_mesh(machines: &Machines) -> Result<()> {
+    let probe = || reach_tasks(machines, 2).map(Some);
+    every(Duration::from_millis(500), "the mesh", DEFAULT_TIMEOUT, probe).map(drop)
+}
+
+fn reach_tasks(machines: &Machines, total: usize) -> Result<()> {
+    for machine in &machines.all {
+        let replies = machines.client.get(&url(machine), 2 * total)?;
+        let by_host = skep_tests::client::count_by_host(&replies)?;
+        ensure!(by_host.len() == total, "{} reaches {by_host:?}", machine.name());
+    }
+    Ok(())
+}
+
+/// Runs `skep migrate`. Shows and returns what it prints.
+fn migrate(manager: &Machine, arguments: &str) -> Result<String> {
+    let script = format!("exec timeout 900 skep migrate {arguments} --yes 2>&1");
     let mut command = manager.command(&["sh", "-c", &script])?;
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let mut output = String::new();
     for line in BufReader::new(child.stdout.take().context("no pipe")?).lines() {
-        println!("    {} {}", clock(unix_ms()), line?);
+        let line = line? + "\n";
+        print!("    {} {line}", clock(unix_ms()));
+        output += &line;
     }
     let status = child.wait()?;
-    ensure!(status.success(), "skep migrate run {host}: {status}");
-    Ok(())
+    ensure!(status.success(), "skep migrate {arguments}: {status}");
+    Ok(output)
 }
 
 /// Minutes, seconds and tenths of a Unix time in milliseconds, for comparison with the machines' journals.
@@ -174,7 +244,7 @@ fn clock(ms: u128) -> String {
 
 /// Polls every host while `work` runs, and prints the results.
 fn measure(machines: &Machines, title: &str, work: impl FnOnce() -> Result<()>) -> Result<Vec<Request>> {
-    println!("  {title}");
+    println!("  {} {title}", clock(unix_ms()));
     let is_done = AtomicBool::new(false);
     let (result, requests) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| machines.on_all(|machine| send_requests(machines, machine, &is_done)));

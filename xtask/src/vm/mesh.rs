@@ -1,5 +1,6 @@
 //! The target `machines` of `cargo xtask vm`: prepares the test of a migration with Docker's routing mesh
-//! (`tests/tests/machines/migrate_routing_mesh.rs`). That mesh needs IPVS, which the cloud kernel has.
+//! (`tests/tests/machines/migrate_routing_mesh.rs`). That mesh needs IPVS, and Docker's encrypted networks
+//! need ESP. The cloud kernel has both.
 
 use std::path::Path;
 
@@ -11,8 +12,10 @@ use skep_tests::{images, testbox, wait};
 use crate::setup::{self, Purpose};
 use crate::{package, step};
 
-/// The test machines are containers, and cannot load modules.
-const MODULES: &str = "ip_vs ip_vs_rr xt_ipvs br_netfilter vxlan tun";
+/// The test machines are containers, and cannot load modules. From `xfrm_user` on, the modules are for
+/// encrypted networks.
+const MODULES: &str = "ip_vs ip_vs_rr xt_ipvs br_netfilter vxlan tun \
+    xfrm_user esp4 gcm ctr ghash-generic seqiv drbg xt_u32 xt_bpf xt_policy xt_mark wireguard";
 /// The namespace of Docker's mesh must forward packets, and inherits that setting from the guest's first
 /// namespace.
 const ENABLE_FORWARDING: &str = "echo 1 >/proc/sys/net/ipv4/ip_forward";
