@@ -44,6 +44,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_READ_TIMEOUT: Duration = Duration::from_secs(40);
 /// Timeout of calls such as create and start, which involve the network driver and the disk.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the connection of a container's start stays open, also after [`WRITE_TIMEOUT`].
+const MAX_START_TIME: Duration = Duration::from_secs(600);
 /// Timeout of calls that reach volume plugins. The Engine retries each plugin that does not respond for 15 s
 /// (moby pkg/plugins/client.go), and may be doing so for another caller first.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -231,6 +233,7 @@ mod tests {
     use skep_host::error_format::chain;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::UnixListener;
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -278,6 +281,20 @@ mod tests {
             "Docker 29.0.2 crashes with network plugins such as Skep's: 29.0.3 or later is needed. \
              First install a newer package of docker.io or docker-ce"
         );
+    }
+
+    #[skep_sim_kernel::test]
+    async fn a_start_keeps_its_connection_after_its_timeout() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("engine.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let started = Engine::new(socket).start("web").await;
+        assert!(matches!(started, Err(EngineError::Timeout { .. })), "{started:?}");
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut sink = tokio::io::sink();
+        let mut closed = std::pin::pin!(tokio::io::copy(&mut stream, &mut sink));
+        timeout(WRITE_TIMEOUT, &mut closed).await.unwrap_err();
+        timeout(MAX_START_TIME, closed).await.unwrap().unwrap();
     }
 
     #[tokio::test]

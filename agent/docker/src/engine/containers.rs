@@ -15,7 +15,10 @@ use skep_model::NetworkAttachment;
 use tokio::time::Instant;
 
 use super::create::{self, CreateParams, label};
-use super::{Engine, EngineError, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found, with_timeout};
+use super::{
+    Engine, EngineError, MAX_START_TIME, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found,
+    with_timeout,
+};
 use crate::core::container::Container;
 
 impl Engine {
@@ -200,9 +203,14 @@ impl Engine {
         result
     }
 
+    /// Starts a container. Succeeds if it already runs. The start goes on after a timeout: newer Engines
+    /// cancel it when the connection closes, so a host that is only slow would begin it again and again.
     pub async fn start(&self, id: &str) -> Result<(), EngineError> {
-        let docker = self.client("start", id)?;
-        with_timeout("start", id, WRITE_TIMEOUT, docker.start_container(id, None)).await
+        let docker = self.client("start", id)?.with_timeout(MAX_START_TIME);
+        let container = id.to_string();
+        let call = tokio::spawn(async move { docker.start_container(&container, None).await });
+        let response = async { call.await.map_err(std::io::Error::from)? };
+        with_timeout("start", id, WRITE_TIMEOUT, response).await
     }
 
     /// Sends the stop signal, then kills after `grace`. Succeeds if the container is already stopped or gone.
