@@ -12,7 +12,13 @@ use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, FileError};
 use skep_host::error_format::chain;
+use tokio::io::Interest;
 use tokio::runtime::Handle;
+
+use super::async_fd;
+
+/// This file signals a priority event at each mount and unmount (proc_pid_mounts(5)).
+const MOUNTS: &str = "/proc/thread-self/mounts";
 
 #[derive(Debug)]
 pub struct Namespace {
@@ -85,6 +91,21 @@ pub fn is_mounted(namespace: &Path) -> bool {
     })
 }
 
+/// Waits until Docker has mounted a container's namespace.
+///
+/// # Errors
+/// When the mounts cannot be watched, or the path cannot be inspected.
+pub async fn wait_until_mounted(namespace: &Path) -> Result<(), FileError> {
+    let path = Path::new(MOUNTS);
+    let mounts = File::open(path).and_then(|file| async_fd::register(file, Interest::PRIORITY));
+    let mounts = mounts.on_file("watch", path)?;
+    while !exists(namespace).on_file("inspect the network namespace", namespace)? {
+        let event = mounts.ready(Interest::PRIORITY).await;
+        event.on_file("watch", path)?.clear_ready();
+    }
+    Ok(())
+}
+
 /// Runs `work` on a thread inside a container's namespace.
 ///
 /// # Errors
@@ -144,4 +165,32 @@ fn create(path: &Path) -> io::Result<()> {
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let joined = in_place(|| thread::scope(|scope| scope.spawn(work).join()));
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn the_wait_for_a_namespace_ends_only_when_it_is_mounted() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, other] = ["awaited", "other"].map(|name| directory.path().join(name));
+        let mut wait = std::pin::pin!(wait_until_mounted(&path));
+        let moment = Duration::from_millis(50);
+        timeout(moment, &mut wait).await.unwrap_err();
+        // Docker creates the file before it mounts the namespace.
+        File::create(&path).unwrap();
+        Namespace::open(&other).unwrap().remove().unwrap();
+        timeout(moment, &mut wait).await.unwrap_err();
+        let namespace = Namespace::open(&path).unwrap();
+        let both = async { tokio::try_join!(wait, wait_until_mounted(&path)) };
+        let result = timeout(Duration::from_secs(60), both).await;
+        namespace.remove().unwrap();
+        result.unwrap().unwrap();
+    }
 }

@@ -13,7 +13,7 @@ use skep_dns::{Handle, Table};
 use skep_host::error_format::chain;
 use skep_model::Assignments;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::endpoint::ConnectedEndpoint;
@@ -21,12 +21,6 @@ use crate::dns::core::redirect::Redirect;
 use crate::dns::io::container_sockets::{self, SandboxError};
 use crate::io::namespace;
 
-/// How often to check whether a new container's network namespace exists, during `FAST_POLL_DURATION`. The
-/// interval is short because DNS must work when the container's process starts. Older Engines create the
-/// namespace only tens of milliseconds before that, after their network drivers have responded.
-const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
-const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Limits the concurrent `nft` processes. After a restart of the agent, every container needs an `nft` run at
 /// the same time.
@@ -144,7 +138,6 @@ impl Shared {
     ) {
         let mut backoff = RETRY_BACKOFF;
         loop {
-            wait_for_namespace(&namespace).await;
             let Err(error) = self.serve(number, &namespace, kind, client.clone()).await else {
                 return;
             };
@@ -166,6 +159,9 @@ impl Shared {
         kind: Redirect,
         client: watch::Receiver<IpAddr>,
     ) -> Result<(), SandboxError> {
+        // DNS must work when the container's process starts. Older Engines create the namespace only tens of
+        // milliseconds before that, after their network drivers have responded.
+        namespace::wait_until_mounted(namespace).await?;
         let sockets = container_sockets::bind(namespace)?;
         let serve = async {
             self.server.clone().serve_container(sockets, client).await;
@@ -184,18 +180,5 @@ impl Shared {
         self.statuses.send_modify(|statuses| {
             statuses.entry(number).and_modify(|current| *current = status);
         });
-    }
-}
-
-async fn wait_for_namespace(namespace: &Path) {
-    let start = Instant::now();
-    while !namespace::is_mounted(namespace) {
-        let is_new = start.elapsed() < FAST_POLL_DURATION;
-        sleep(if is_new {
-            FAST_POLL_INTERVAL
-        } else {
-            SLOW_POLL_INTERVAL
-        })
-        .await;
     }
 }
