@@ -234,8 +234,7 @@ impl Reconciler {
 
     /// Runs the main loop while the Engine responds. Returns the error that ended it.
     async fn run_connected(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
-        let mut relist = tokio::time::interval(RELIST_INTERVAL);
-        relist.tick().await;
+        let mut relist_at = Instant::now() + RELIST_INTERVAL;
         let mut exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
         let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
         loop {
@@ -269,7 +268,12 @@ impl Reconciler {
                     exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
                     Ok(())
                 }
-                _ = relist.tick() => self.relist().await,
+                () = sleep_until(relist_at) => {
+                    let listed = self.relist().await;
+                    // The pause begins now, so that a slow Engine has time for its other work.
+                    relist_at = Instant::now() + RELIST_INTERVAL;
+                    listed
+                }
             };
             if let Err(error) = result {
                 return error;

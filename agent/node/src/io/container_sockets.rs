@@ -2,18 +2,62 @@
 //! `agent/network/src/core/proc_net_tcp.rs` decides which sockets count as listening ports or open
 //! connections.
 
-use std::io;
+use std::time::Duration;
+use std::{fs, io};
 
+use skep_common::blocking::blocking;
 use skep_common::default_if_not_found;
 use skep_network::core::proc_net_tcp::{Sockets, parse};
+use tokio::time::{Instant, sleep};
+
+/// The pause after a read is at least this multiple of its duration. A read takes milliseconds even on a fast
+/// host, because the kernel searches the connections of all namespaces.
+const PAUSE_FACTOR: u32 = 4;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The sockets in the network namespace of the process.
 ///
 /// # Errors
 /// When the tables cannot be read: the process is gone.
 pub async fn read_for_process(pid: i64) -> io::Result<Sockets> {
-    let tcp = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await?;
-    // `net/tcp6` does not exist if the kernel has no IPv6.
-    let tcp6 = default_if_not_found(tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await)?;
-    Ok(parse(&tcp, &tcp6))
+    blocking(move || {
+        let tcp = fs::read_to_string(format!("/proc/{pid}/net/tcp"))?;
+        // `net/tcp6` does not exist if the kernel has no IPv6.
+        let tcp6 = default_if_not_found(fs::read_to_string(format!("/proc/{pid}/net/tcp6")))?;
+        Ok(parse(&tcp, &tcp6))
+    })
+    .await
+}
+
+/// Repeats a check that reads sockets, for as long as it returns true. Slow checks get longer pauses than
+/// `min_pause`, so that they leave the CPU to the container.
+pub async fn poll_while<F: Future<Output = bool>>(min_pause: Duration, check: impl Fn() -> F) {
+    loop {
+        let start = Instant::now();
+        if !check().await {
+            return;
+        }
+        sleep((start.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE).max(min_pause)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_checks_get_longer_pauses() {
+        for (check_ms, pause_ms) in [(1, 20), (100, 400), (3000, 1000)] {
+            let start = Instant::now();
+            let is_first = Cell::new(true);
+            poll_while(Duration::from_millis(20), || async {
+                sleep(Duration::from_millis(check_ms)).await;
+                is_first.take()
+            })
+            .await;
+            assert_eq!(start.elapsed(), Duration::from_millis(2 * check_ms + pause_ms));
+        }
+    }
 }

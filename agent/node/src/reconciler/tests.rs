@@ -179,6 +179,18 @@ async fn a_list_inspects_no_container_that_has_not_changed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_engine_gets_a_pause_between_lists() {
+    const LIST: &str = "GET /containers/json";
+    let node = Node::start(&[("calm", None)]);
+    sleep(SETTLE_TIME).await;
+    let before = node.engine.count(LIST);
+    let delay = Duration::from_secs(8);
+    node.engine.script().delay = delay;
+    sleep((RELIST_INTERVAL + delay) * 5).await;
+    assert_eq!(node.engine.count(LIST) - before, 5);
+}
+
+#[tokio::test(start_paused = true)]
 async fn relist_finds_changes_missed_by_events() {
     let node = Node::start(&[("ends", None), ("vanishes", None), ("stays", None)]);
     sleep(Duration::from_secs(1)).await;

@@ -94,9 +94,7 @@ async fn drain(source: &impl Source, open_limit: Duration, transfer_limit: Durat
     let deadline = Instant::now() + transfer_limit;
     let closed = async {
         sleep(OPEN_POLL_INTERVAL).await;
-        while source.has_connections().await {
-            sleep(OPEN_POLL_INTERVAL).await;
-        }
+        container_sockets::poll_while(OPEN_POLL_INTERVAL, || source.has_connections()).await;
     };
     if timeout(open_limit, closed).await.is_ok() {
         return true;

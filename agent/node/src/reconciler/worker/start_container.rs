@@ -22,7 +22,7 @@ use crate::reconciler::etc_files::{self, HostsError};
 /// `address already in use`.)
 pub const ADDRESS_IN_USE: &str = "Address already in use";
 
-/// How often a container's sockets are polled.
+/// The minimum pause between two reads of a container's sockets.
 const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether a start that the Engine has refused with this message may succeed later. The Engine passes on the
@@ -173,18 +173,15 @@ impl Worker {
             if is_on_host_network {
                 return std::future::pending().await;
             }
-            let mut tick = tokio::time::interval(LISTEN_POLL_INTERVAL);
-            loop {
-                tick.tick().await;
+            container_sockets::poll_while(LISTEN_POLL_INTERVAL, || async {
                 // If the process is gone, there is nothing to wait for.
-                let Ok(sockets) = container_sockets::read_for_process(pid).await else {
-                    return;
-                };
-                let all = ports.iter().all(|p| sockets.listening.contains(p));
-                if all && !sockets.listening.is_empty() {
-                    return;
-                }
-            }
+                container_sockets::read_for_process(pid)
+                    .await
+                    .is_ok_and(|sockets| {
+                        sockets.listening.is_empty() || ports.iter().any(|p| !sockets.listening.contains(p))
+                    })
+            })
+            .await;
         };
         let deadline = Duration::from_millis(LISTEN_DEADLINE_MS);
         tokio::select! {
