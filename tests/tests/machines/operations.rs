@@ -53,7 +53,8 @@ pub const TESTS: &[Test<Fixture>] = &[
 const INTERVAL: Duration = Duration::from_millis(20);
 const OPERATIONS: &str = include_str!("../../../docs/guides/cron-jobs.md");
 /// The max bytes that Skep may use on a machine with 1 GB, including kernel maps.
-const MAX_MEMORY: u64 = 88 << 20;
+/// A run measures up to 78 MiB, of which the maps take 56. Each further thread of the agent adds 0.7 MiB.
+const MAX_MEMORY: u64 = 82 << 20;
 
 /// All requests that clients send while `work` is done must succeed, and no task may be replaced.
 pub fn under_load(fixture: &Fixture, work: impl FnOnce() -> Result<()>) -> Result<()> {
@@ -265,13 +266,14 @@ fn machines_come_back_after_reboot_and_power_cut(fixture: &Fixture) -> Result<()
     wait_until_all_nodes_respond(fixture)
 }
 
-/// Private memory of the agent and of the kernel's maps that it holds. A debug build's program is larger, but
-/// that is not private.
+/// Measures the memory that the agent and the relay have allocated, and the kernel's maps that they hold. The
+/// program's relocated constants are read-only and do not count: they take 5.5 MiB for each process of a debug
+/// build.
 fn skep_is_small_on_a_small_machine(fixture: &Fixture) -> Result<()> {
     let machine = fixture.machine(3);
     let taken = machine.sh(
         "for pid in $(pgrep -x skep); do
-           awk '/^RssAnon/ { print $2 * 1024 }' /proc/$pid/status
+           awk '/^[0-9a-f]+-/ { mode = $2 } /^Anonymous/ && mode ~ /w/ { print $2 * 1024 }' /proc/$pid/smaps
            cat /proc/$pid/fdinfo/* 2>/dev/null | awk '/^memlock/ { bytes = $2 } /^map_id/ { if (!seen[$2]++) print bytes }'
          done",
     )?;
