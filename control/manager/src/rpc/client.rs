@@ -42,6 +42,9 @@ const MAX_REDIRECTS: usize = 3;
 /// A node tries a relay only after this long without a session. The other managers still name a dead leader
 /// until its lease has expired, and all nodes would ask them for a relay in vain.
 const RELAY_DELAY: Duration = Duration::from_secs(3);
+/// How long a manager may take to open a session. The connection's own timeout must expire first, because
+/// only a failed connection makes the node try a relay.
+const OPEN_TIMEOUT: Duration = SESSION_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 pub struct SessionConfig {
     pub credentials: Credentials,
@@ -374,7 +377,7 @@ impl SessionClient {
             biased;
             opened = opening => opened?,
             reason = until_replaced(&self.managers, address, &link.last_read) => return Err(Status::unavailable(reason)),
-            () = tokio::time::sleep(SESSION_TIMEOUT) => return Err(Status::deadline_exceeded("the manager did not open the session in time")),
+            () = tokio::time::sleep(OPEN_TIMEOUT) => return Err(Status::deadline_exceeded("the manager did not open the session in time")),
         };
         if matches!(opened, OpenOutcome::Redirect(_)) && relay.is_none() {
             self.links.insert(address.to_string(), link);
