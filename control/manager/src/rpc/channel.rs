@@ -13,7 +13,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use skep_model::{CertClaims, Managers, Roster};
 use skep_orchestrator::authorization::{Denied, check_manager};
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -33,6 +33,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A channel for calls sends no pings while it is idle, because they would wake both managers. The kernels
+/// then check the connection, and end it after 10 s without a response.
+const IDLE_KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(2))
+    .with_interval(Duration::from_secs(1))
+    .with_retries(8);
 /// How long each end of a session waits for a peer that is slow or paused. Such a peer does not respond, but
 /// its kernel still acknowledges packets. A node detects a paused leader sooner by asking the other managers
 /// (`client/leader_check.rs`).
@@ -137,7 +143,9 @@ pub enum Kind {
     /// Messages of any size. HTTP/2 pings are off, because they would queue behind the data. The caller must
     /// detect a dead peer by other means.
     Bulk,
-    /// Heartbeats and votes between managers, which the Raft thread serves ([`crate::raft::thread`]).
+    /// Heartbeats and votes between managers, which the Raft thread serves ([`crate::raft::thread`]). Like
+    /// a session, the channel waits for a slow manager. That manager would need long for a new connection,
+    /// and would start an election meanwhile.
     Heartbeats,
     /// A node's session. It detects a dead host as quickly as other channels, but waits longer for a slow
     /// manager.
@@ -210,12 +218,16 @@ impl Dialer {
             address: address.to_string(),
             source,
         })?;
+        let ping_timeout = match self.kind {
+            Kind::Heartbeats | Kind::Session => SESSION_TIMEOUT,
+            Kind::Calls | Kind::Bulk => KEEPALIVE_TIMEOUT,
+        };
         let endpoint = match self.kind {
             Kind::Bulk => endpoint,
             Kind::Calls | Kind::Heartbeats | Kind::Session => endpoint
                 .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-                .keep_alive_timeout(self.peer_timeout(KEEPALIVE_TIMEOUT))
-                .keep_alive_while_idle(true),
+                .keep_alive_timeout(ping_timeout)
+                .keep_alive_while_idle(self.kind != Kind::Calls),
         };
         let dialer = self.clone();
         let address = address.to_string();
@@ -230,13 +242,12 @@ impl Dialer {
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// How long to wait for the peer process: [`SESSION_TIMEOUT`] for a session, and `default` for other
-    /// channels.
-    fn peer_timeout(&self, default: Duration) -> Duration {
+    /// How long to wait for a new connection, including the peer's part of the TLS handshake.
+    fn dial_timeout(&self) -> Duration {
         if self.kind == Kind::Session {
             SESSION_TIMEOUT
         } else {
-            default
+            CONNECT_TIMEOUT
         }
     }
 
@@ -268,7 +279,7 @@ impl Dialer {
             self.handshake(stream, address, name, alpn).await
         };
         let connecting = run_until_cancelled(token.clone(), address, connecting);
-        let stream = tokio::time::timeout(self.peer_timeout(CONNECT_TIMEOUT), connecting).await;
+        let stream = tokio::time::timeout(self.dial_timeout(), connecting).await;
         let stream = stream.map_err(|_| timed_out(address))??;
         Ok(Closable::new(stream, token, Peer::default()).with_last_read(self.last_read.clone()))
     }
@@ -281,9 +292,13 @@ impl Dialer {
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let stream = stream.map_err(|_| timed_out(address))?.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        if self.kind == Kind::Session {
-            set_user_timeout(&stream, KEEPALIVE_TIMEOUT).map_err(failed)?;
-        }
+        let configured = match self.kind {
+            Kind::Calls => SockRef::from(&stream).set_tcp_keepalive(&IDLE_KEEPALIVE),
+            Kind::Session => set_user_timeout(&stream, KEEPALIVE_TIMEOUT),
+            Kind::Heartbeats => set_user_timeout(&stream, KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT),
+            Kind::Bulk => Ok(()),
+        };
+        configured.map_err(failed)?;
         Ok(stream)
     }
 

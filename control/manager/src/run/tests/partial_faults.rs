@@ -215,6 +215,19 @@ async fn a_leader_stays_if_the_others_have_no_quorum_without_it() {
 }
 
 #[skep_sim_kernel::test]
+async fn a_follower_that_stalls_needs_no_new_connection_for_heartbeats() {
+    let [one, two, three] = proxied_managers().await;
+    let term = one.node.term();
+    two.set(Fault::RoundTrip(Duration::from_secs(10)));
+    sleep(Duration::from_secs(1)).await;
+    two.set(Fault::NewConnectionsFail);
+    sleep(Duration::from_secs(15)).await;
+    assert!(two.node.running.group().has_leader_contact());
+    assert_eq!(two.node.term(), term);
+    stop_all([one.node, two.node, three.node]).await;
+}
+
+#[skep_sim_kernel::test]
 async fn slow_disks_of_followers_depose_no_leader() {
     let [one, two, three] = three_managers().await;
     for follower in [&two, &three] {
