@@ -114,18 +114,11 @@ impl LeaderRunner {
         }
     }
 
-    /// Runs the leader loops whenever this member is elected. Never returns while Raft runs.
+    /// Runs the leader loops whenever this member is elected. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let mut leader = self.group.leader();
+        let own = self.group.raft_id();
         loop {
-            let own = self.group.raft_id();
-            if leader
-                .wait_for(|leader| leader.as_ref().is_some_and(|l| l.raft_id == own))
-                .await
-                .is_err()
-            {
-                return;
-            }
+            self.group.wait_for_leadership().await;
             // A new leader must first apply everything that earlier leaders committed.
             if self.proposer.barrier().await.is_err() || !self.group.is_leader() {
                 tokio::time::sleep(POLL_INTERVAL).await;

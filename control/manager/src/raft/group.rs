@@ -228,6 +228,13 @@ impl Group {
         self.leader.subscribe()
     }
 
+    /// Waits until this member is the leader.
+    pub async fn wait_for_leadership(&self) {
+        let leads = |leader: &Option<Leader>| leader.as_ref().is_some_and(|l| l.raft_id == self.raft_id);
+        // The wait cannot fail, because `self` holds the sender.
+        drop(self.leader().wait_for(leads).await);
+    }
+
     /// The leader, unless that is this member.
     pub fn other_leader(&self) -> Option<Leader> {
         let leader = self.leader.borrow().clone();
@@ -382,6 +389,7 @@ impl Group {
     pub async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         let mut quorum_seen_at = Instant::now();
+        let mut pause = HEARTBEAT_INTERVAL;
         loop {
             let current = self.current_leader();
             if current.is_some() {
@@ -393,10 +401,15 @@ impl Group {
                 quorum_seen_at = Instant::now();
             }
             self.peers.set_lacks_quorum(quorum_seen_at.elapsed() > LEASE);
-            if let Ok(Err(_)) = tokio::time::timeout(HEARTBEAT_INTERVAL, metrics.changed()).await {
-                self.leader.send_replace(None);
-                return;
-            }
+            pause = match tokio::time::timeout(pause, metrics.changed()).await {
+                // Each heartbeat changes the metrics, so this timer expires only once heartbeats are missing.
+                Ok(Ok(())) => 2 * HEARTBEAT_INTERVAL,
+                Ok(Err(_)) => {
+                    self.leader.send_replace(None);
+                    return;
+                }
+                Err(_) => HEARTBEAT_INTERVAL,
+            };
         }
     }
 

@@ -51,6 +51,7 @@ pub async fn watch_disk(group: Arc<Group>) {
     let mut oldest = None;
     let mut since = Instant::now();
     loop {
+        group.wait_for_leadership().await;
         sleep(DISK_CHECK_INTERVAL).await;
         let current = group.history().log.first_unwritten();
         if current.is_none() || current != oldest {

@@ -69,8 +69,12 @@ async fn discover(group: &Group, members: &[Member]) {
 /// Exchanges the known manager addresses with the member at `address`. Returns the address that the member
 /// reports for itself, or `None` if it does not respond.
 async fn exchange_addresses(group: &Group, member: &Member, address: &str) -> Option<String> {
-    let dialer = group.peers().dialer();
-    let mut client = RaftClient::new(dialer.channel(address, &member.node_id).ok()?);
+    // A swarm may lack a leader because its managers are slow, so avoid a TLS handshake in each round.
+    let mut client = if address == member.address {
+        group.peers().raft(member).ok()?
+    } else {
+        RaftClient::new(group.peers().dialer().channel(address, &member.node_id).ok()?)
+    };
     let reply = timeout(QUERY_TIMEOUT, client.discover(local_announcement(group))).await;
     let reply = reply.ok()?.ok()?.into_inner();
     record_addresses(group, member, &reply);

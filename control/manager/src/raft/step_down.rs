@@ -112,6 +112,7 @@ fn responding(group: &Group) -> BTreeSet<u64> {
 async fn until_most_cannot_call(group: &Group) {
     let mut checks = 0;
     while checks < 2 {
+        group.wait_for_leadership().await;
         sleep(POLL_INTERVAL).await;
         let mut members = responding(group);
         members.retain(|raft_id| group.peers().cannot_call_leader(*raft_id));
@@ -124,6 +125,7 @@ async fn until_most_cannot_call(group: &Group) {
 /// that respond to its heartbeats form a quorum.
 async fn until_replication_fails(group: &Group) {
     loop {
+        group.wait_for_leadership().await;
         sleep(POLL_INTERVAL).await;
         let Some(stalled) = pending_after(group) else {
             continue;

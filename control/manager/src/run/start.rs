@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join4;
 use skep_model::{Managers, Roster, feature_level};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -259,20 +259,21 @@ pub(super) async fn assemble_on(
     let (heartbeat_tx, accepted) = mpsc::channel(HEARTBEAT_QUEUE_SIZE);
     let serving = serve(listener, server.clone(), identity_rx, heartbeat_tx, stop.clone());
     spawn(Box::pin(serving));
-    let raft_tasks = join(
+    // Each heartbeat wakes these tasks, so on another thread they would cost more wake-ups.
+    let raft_tasks = join4(
         run_elections(group.clone()),
         serve_heartbeats(server.clone(), accepted),
+        group.clone().watch_leader(),
+        group.clone().watch_store(),
     );
     let raft_tasks = stop.clone().run_until_cancelled_owned(raft_tasks);
     group.thread().spawn(tasks.track_future(raft_tasks));
     spawn(Box::pin(server.authorizer.clone().watch_access()));
-    spawn(Box::pin(group.clone().watch_leader()));
     spawn(Box::pin(health.watch()));
     spawn(Box::pin(peer_discovery::run(group.clone())));
     spawn(Box::pin(leader_search::run(group.clone())));
     spawn(Box::pin(watch_disk(group.clone())));
     spawn(Box::pin(step_down::run(group.clone())));
-    spawn(Box::pin(group.clone().watch_store()));
     spawn(Box::pin(run_clock_sync(group.clone())));
     spawn(Box::pin(run_snapshot_trigger(group.clone())));
     spawn(Box::pin(run_rollback_detection(group.clone())));
