@@ -29,6 +29,8 @@ use crate::port_forwarding::core::table::{ForwardedPort, Transport};
 /// The name of the nftables table. It is in the family `ip`, because Docker Swarm's routing mesh has no IPv6.
 pub const TABLE: &str = "skep_migration";
 const MARK_MASK: u32 = MARK_FORWARDED | MARK_ACCEPTED | SENDER_MASK;
+/// Docker Swarm encrypts the packets that have exactly this mark (moby libnetwork/drivers/overlay/encryption.go).
+const SWARM_IPSEC_MARK: u32 = 0x00d0_c4e3;
 /// The source ports of masqueraded connections. They lie above the ports that a swarm chooses for services.
 const SOURCE_PORTS: &str = "32768-65535";
 /// The base for routing table numbers. Replies that go through host number N use the table
@@ -218,6 +220,8 @@ fn inbound_chains(host: &HostTable) -> String {
     }
     first.push("goto skep_ports".to_string());
     let reply = "ct direction reply jump skep_replies".to_string();
+    // A forged packet can make Swarm's VXLAN packets count as replies. With another mark, they would bypass IPsec.
+    let own_reply = format!("meta mark != {SWARM_IPSEC_MARK:#x} {reply}");
     let reject =
         |is_test: &str| format!("{is_test} tcp dport {TEST_PORT} fib daddr type local reject with tcp reset");
     let rejects = [
@@ -227,7 +231,7 @@ fn inbound_chains(host: &HostTable) -> String {
     [
         base_chain("prerouting", netfilter::DNAT_MIGRATION, first),
         chain("replies", replies),
-        base_chain("output_replies", netfilter::OUTPUT_REROUTE, [reply.clone()]),
+        base_chain("output_replies", netfilter::OUTPUT_REROUTE, [own_reply]),
         base_chain(
             "after_dnat",
             netfilter::PREROUTING_MIGRATION_REPLIES,
