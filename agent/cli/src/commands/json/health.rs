@@ -104,7 +104,7 @@ views! {
     struct LastResort(resort: advice::LastResort) {
         /// When the command applies.
         when: String,
-        /// What is lost.
+        /// The data or the guarantee that the command gives up.
         gives_up: String,
         command: String,
     }

@@ -178,7 +178,7 @@ views! {
 
     /// A label of network policy.
     struct Rule(rule: policy::PolicyEntry) {
-        /// What has the label: `network`, `service` or `swarm`.
+        /// The kind of object that has the label: `network`, `service` or `swarm`.
         kind: String,
         name: String,
         label: String,
@@ -230,7 +230,7 @@ views! {
         bytes: u64,
     }
 
-    /// One end of a flow. A string is empty if its value is unknown.
+    /// The source or the destination of a flow. A string is empty if its value is unknown.
     struct FlowEnd(end: skep_model::FlowEnd) {
         address: String,
         port: u16,

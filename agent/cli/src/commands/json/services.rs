@@ -10,7 +10,7 @@ enums! {
 }
 
 documents! {
-    /// What a task uses. Sizes are in bytes. A value is null if its node cannot measure it.
+    /// The resource usage of a task. Sizes are in bytes. A value is null if its node cannot measure it.
     struct Usage {
         /// `SERVICE.SLOT`, or `SERVICE.NODE_ID` for a global service.
         name: String,
@@ -73,7 +73,7 @@ views! {
         text: String,
     }
 
-    /// One content of a secret or a config.
+    /// A version of a secret or a config.
     struct ContentVersion(version: secrets::ContentVersion) {
         /// Null for the current content, which is first.
         replaced_seconds_ago: Option<i64>,

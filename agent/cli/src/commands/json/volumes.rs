@@ -92,7 +92,7 @@ views! {
         error: Option<String> = non_empty(&row.error),
         /// Whether both nodes have cleaned up.
         is_finished: bool,
-        /// What the move waits for, apart from the transfer.
+        /// The reason why the move waits, apart from the transfer.
         waits_for: Vec<String>,
         /// The volumes in which the move has kept old data.
         retained: Vec<RetainedVolume> = list(&row.retained),
