@@ -191,14 +191,14 @@ impl SelfReport {
     }
 
     /// Builds the node status. `fixed` holds the fields that never change while the node is in its swarm.
-    /// `engine` is the Docker Engine's description of the node. Without it, the status has no description,
-    /// and the managers keep their previous one.
+    /// `engine` is the Docker Engine's description of the node. Without it, the description is partial.
+    /// It is still sent, because after a reboot the stored one would say that the node's network is up.
     pub fn node_status(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
         let mut seen = BTreeSet::new();
         let texts = self.problems().map(|(_, text)| text);
         let texts: Vec<&str> = texts.filter(|text| seen.insert(*text)).collect();
         NodeStatus {
-            description: engine.map(|engine| NodeDescription {
+            description: Some(NodeDescription {
                 local_networks: self.local_networks.clone(),
                 local_address: self.local_address.clone(),
                 other_addresses: self.other_addresses.clone(),
@@ -213,7 +213,8 @@ impl SelfReport {
                 unreachable_services: self.unreachable_services.clone(),
                 address_conflicts: self.address_conflicts.clone(),
                 agent_version: env!("CARGO_PKG_VERSION").to_string(),
-                ..engine
+                is_partial: engine.is_none(),
+                ..engine.unwrap_or_default()
             }),
             message: texts.join("; "),
             findings: self.reported_findings(),
@@ -339,9 +340,9 @@ mod tests {
         assert_eq!((description.hostname.as_str(), description.mtu), ("a", 1450));
         assert_eq!(description.agent_version, env!("CARGO_PKG_VERSION"));
         assert_eq!(hello.reach.unwrap().unreachable, [3]);
-        assert_eq!(
-            self_report.node_status(&NodeStatus::default(), None).description,
-            None
-        );
+        assert!(!description.is_partial);
+        let without_engine = self_report.node_status(&NodeStatus::default(), None);
+        let description = without_engine.description.unwrap();
+        assert_eq!((description.is_partial, description.mtu), (true, 1450));
     }
 }

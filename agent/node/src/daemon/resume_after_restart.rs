@@ -141,7 +141,7 @@ pub(super) fn start_params(
         address,
         advertise: member_info.advertise,
         data_path_address: underlay,
-        // The first node status has no description. The session sends one once the Docker Engine responds.
+        // The description is partial until the Docker Engine responds.
         description: None,
         desired,
         network: None,

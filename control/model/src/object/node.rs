@@ -219,6 +219,10 @@ pub struct NodeDescription {
     /// The MAC addresses of other hosts that answer for the node's floating IPs, by the index of the address.
     #[prost(btree_map = "uint32, string", tag = "31")]
     pub address_conflicts: BTreeMap<u32, String>,
+    /// Whether the fields that come from the Docker Engine are missing, because it has not responded since the
+    /// agent started. Only a report has this flag. See [`Self::completed_with`].
+    #[prost(bool, tag = "32")]
+    pub is_partial: bool,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });
@@ -230,6 +234,27 @@ impl NodeDescription {
     pub const MAX_PAUSED_TASKS: usize = 100;
     /// The limit keeps the description small.
     pub const MAX_UNREACHABLE_SERVICES: usize = 100;
+
+    /// Returns the description to store. A partial one gets the Engine's fields from `stored`.
+    #[must_use]
+    pub fn completed_with(&self, stored: Option<&Self>) -> Self {
+        if !self.is_partial {
+            return self.clone();
+        }
+        let engine = stored.cloned().unwrap_or_default();
+        Self {
+            hostname: engine.hostname,
+            platform: engine.platform,
+            nano_cpus: engine.nano_cpus,
+            memory: engine.memory,
+            engine_version: engine.engine_version,
+            engine_labels: engine.engine_labels,
+            plugins: engine.plugins,
+            generic: engine.generic,
+            is_partial: false,
+            ..self.clone()
+        }
+    }
 }
 
 /// The parts of the swarm's network configuration that do not work on a node.

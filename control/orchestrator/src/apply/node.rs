@@ -201,7 +201,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
         node.imported_role = node.imported_role.filter(|_| !node.had_session);
     }
     if let Some(description) = &c.description {
-        node.description = Some(description.clone());
+        node.description = Some(description.completed_with(node.description.as_ref()));
     }
     for (field, reported) in [
         (&mut node.message, &c.message),

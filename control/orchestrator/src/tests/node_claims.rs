@@ -239,3 +239,17 @@ fn a_container_with_the_name_of_a_service_is_reported() {
     }
     assert_eq!(reported(&world, "container-name"), ["a1", "a3"]);
 }
+
+/// After a reboot, the agent connects long before a slow Docker Engine responds.
+#[test]
+fn a_partial_description_replaces_only_the_facts_of_the_agent() {
+    let mut world = swarm();
+    describe(&mut world, "n1", |description| description.mtu = 1450);
+    describe(&mut world, "n1", |description| {
+        *description = NodeDescription {
+            is_partial: true,
+            ..NodeDescription::default()
+        };
+    });
+    assert_eq!(world.state.nodes["n1"].description, node("n1").description);
+}
