@@ -4,7 +4,8 @@ set -eu
 export DEBIAN_FRONTEND=noninteractive
 if ! command -v dockerd >/dev/null; then
 	apt-get update -q
-	apt-get install --quiet --yes --no-install-recommends docker.io
+	# Debian's kernel has AppArmor on, and Docker starts no container without its parser.
+	apt-get install --quiet --yes --no-install-recommends docker.io apparmor
 fi
 # Development builds share one version.
 apt-get install --quiet --yes --no-install-recommends --reinstall "$1"
