@@ -72,20 +72,16 @@ impl Source<'_> {
 /// # Errors
 /// When a tool cannot be installed, or the build fails.
 pub fn run(options: &Options) -> Result<()> {
-    setup::run(Purpose::PACKAGE, false)?;
     if let Some(program) = &options.upgrade_test {
+        setup::run(Purpose::PACKAGE, false)?;
         build_upgrade_packages(program)?;
         println!("{}\n{}", current_package().display(), next_package().display());
         return Ok(());
     }
-    setup::install_cross_compiler(options.arch)?;
-    build_ebpf::run()?;
-    let program = Program::from_path(&build_agent::for_architecture(options.arch, !options.debug)?)?;
-    let source = Source::workspace();
-    let package = step::timed("make the Debian package", || {
-        build_deb(&source, &program, options.debug)
+    let package = build(options.arch, options.debug)?;
+    let archive = step::timed("make the archive", || {
+        build_archive(&Source::workspace(), &package)
     })?;
-    let archive = step::timed("make the archive", || build_archive(&source, &package))?;
     println!("{}\n{}", package.display(), archive.display());
     if MAINTAINER.ends_with(".invalid>") {
         println!(
@@ -95,7 +91,21 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Packages an already built program as [`current_package`] and as [`next`], for upgrade tests.
+/// Compiles the programs if they have changed, and returns the path of their Debian package.
+///
+/// # Errors
+/// When a tool cannot be installed, or the build fails.
+pub fn build(architecture: Architecture, is_debug: bool) -> Result<PathBuf> {
+    setup::run(Purpose::PACKAGE, false)?;
+    setup::install_cross_compiler(architecture)?;
+    build_ebpf::run()?;
+    let program = Program::from_path(&build_agent::for_architecture(architecture, !is_debug)?)?;
+    step::timed("make the Debian package", || {
+        build_deb(&Source::workspace(), &program, is_debug)
+    })
+}
+
+/// Packages an already built program as [`current_package`] and as [`next_package`], for upgrade tests.
 ///
 /// # Errors
 /// When a package cannot be built.

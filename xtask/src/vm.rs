@@ -7,7 +7,7 @@
 //! the guest is slow. The tests then show whether things work, but not how fast they are.
 
 mod cluster;
-mod kernel;
+pub mod kernel;
 mod machine;
 mod mesh;
 mod rootfs;
@@ -133,8 +133,7 @@ pub fn run(options: &Options) -> Result<()> {
     if options.arch == Architecture::Arm64 {
         setup::run(&[Purpose::Arm64Machine], false)?;
     }
-    let dir = std::path::absolute(target_dir().join("vm").join(options.arch.debian_name()))?;
-    fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
+    let dir = dir(options.arch)?;
     let mut machine = Machine {
         kernel: step::timed("the kernel", || {
             Kernel::get(&dir, options.arch, options.kernel.as_deref())
@@ -155,6 +154,13 @@ pub fn run(options: &Options) -> Result<()> {
         machine.cpu_mode = CpuMode::Reduced;
     }
     run_tests(&machine, options)
+}
+
+/// Creates the directory for the kernels of an architecture and for the files of a run, and returns its path.
+pub fn dir(architecture: Architecture) -> Result<PathBuf> {
+    let dir = std::path::absolute(target_dir().join("vm").join(architecture.debian_name()))?;
+    fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
+    Ok(dir)
 }
 
 /// Returns the `skep` program that the guest runs.

@@ -15,10 +15,16 @@ use super::rootfs;
 use crate::architecture::Architecture;
 use crate::step;
 
-/// The modules that the guest needs to mount its root file system.
-const BOOT_MODULES: [&str; 3] = ["virtiofs", "virtio_pci", "overlay"];
-const INIT: &str = include_str!("init.sh");
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The files that a guest needs to mount its root file system.
+pub struct Initramfs {
+    /// Distinguishes it from the others for the same kernel.
+    pub name: &'static str,
+    /// A script for the first process. It finds `/busybox`, and the modules in `/modules`, in load order.
+    pub init: &'static str,
+    pub modules: &'static [&'static str],
+}
 
 pub struct Kernel {
     /// Such as `6.1.0-59-cloud-amd64`.
@@ -71,7 +77,6 @@ impl Kernel {
                     .arg(&kernel.release),
             )?;
         }
-        kernel.pack_initramfs()?;
         Ok(kernel)
     }
 
@@ -86,18 +91,14 @@ impl Kernel {
         self.root.join("boot").join(format!("vmlinuz-{}", self.release))
     }
 
-    pub fn initramfs(&self) -> PathBuf {
-        self.root.join("initial.cpio")
-    }
-
     /// The directory that the guest mounts as /lib/modules.
     pub fn modules(&self) -> PathBuf {
         self.root.join("lib/modules")
     }
 
-    /// Packs the initramfs: busybox, the init script, and the modules in load order. busybox decompresses them.
-    fn pack_initramfs(&self) -> Result<()> {
-        let dir = self.root.join("initial");
+    /// Packs an initramfs, and returns its path. busybox decompresses the modules when it loads them.
+    pub fn pack_initramfs(&self, initramfs: &Initramfs) -> Result<PathBuf> {
+        let dir = self.root.join(initramfs.name);
         fs::create_dir_all(dir.join("modules"))?;
         let busybox = self
             .rootfs
@@ -105,22 +106,28 @@ impl Kernel {
             .unwrap_or(Path::new("/"))
             .join("bin/busybox");
         fs::copy(&busybox, dir.join("busybox")).with_context(|| format!("copy {}", busybox.display()))?;
-        fs::write(dir.join("init"), INIT)?;
+        fs::write(dir.join("init"), initramfs.init)?;
         fs::set_permissions(dir.join("init"), fs::Permissions::from_mode(0o755))?;
-        for (index, file) in self.boot_modules()?.iter().enumerate() {
+        for (index, file) in self.module_files(initramfs.modules)?.iter().enumerate() {
             let name = file.file_name().context("a module's name")?.to_string_lossy();
             fs::copy(file, dir.join(format!("modules/{index:02}-{name}")))
                 .with_context(|| format!("copy {}", file.display()))?;
         }
-        let pack = "find . | /bin/busybox cpio -o -H newc > ../initial.cpio.new && mv ../initial.cpio.new ../initial.cpio";
-        output(Command::new("sh").args(["-c", pack]).current_dir(&dir))?;
-        Ok(())
+        let pack = "find . | /bin/busybox cpio -o -H newc > \"$0.new\" && mv \"$0.new\" \"$0\"";
+        let archive = dir.with_extension("cpio");
+        output(
+            Command::new("sh")
+                .args(["-c", pack])
+                .arg(&archive)
+                .current_dir(&dir),
+        )?;
+        Ok(archive)
     }
 
-    fn boot_modules(&self) -> Result<Vec<PathBuf>> {
+    fn module_files(&self, modules: &[&str]) -> Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         let mut visited = BTreeSet::new();
-        for module in BOOT_MODULES {
+        for module in modules {
             let mut modprobe = Command::new("modprobe");
             modprobe.arg("--dirname").arg(&self.root);
             modprobe.args(["--set-version", &self.release, "--show-depends", module]);

@@ -9,11 +9,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::until;
 
-use super::kernel::Kernel;
+use super::kernel::{Initramfs, Kernel};
 use crate::architecture::Architecture;
 use crate::step;
 
 const GUEST_SCRIPT: &str = include_str!("guest.sh");
+const INITRAMFS: Initramfs = Initramfs {
+    name: "virtiofs",
+    init: include_str!("init.sh"),
+    modules: &["virtiofs", "virtio_pci", "overlay"],
+};
 const CPUS: &str = "2";
 /// Without `tsc=reliable`, a guest with two CPUs reads the time from the emulated HPET.
 const REDUCED_KERNEL_OPTIONS: &str = " tsc=reliable mitigations=off init_on_alloc=0 cryptomgr.notests";
@@ -55,7 +60,10 @@ pub fn run(machine: &Machine, memory: &str, commands: &[String]) -> Result<()> {
     let script = machine.dir.join("guest.sh");
     fs::write(&script, guest_script(machine, commands)?).with_context(|| script.display().to_string())?;
     let _files = Virtiofsd::start(&machine.dir)?;
-    let mut machine = Process::start(qemu(machine, memory, &script).stdout(Stdio::piped()))?;
+    let mut qemu = qemu(machine, memory, &script);
+    qemu.arg("-initrd")
+        .arg(machine.kernel.pack_initramfs(&INITRAMFS)?);
+    let mut machine = Process::start(qemu.stdout(Stdio::piped()))?;
     let console = machine.0.stdout.take().context("the guest's console")?;
     let result = follow_console(BufReader::new(console))?;
     machine.0.wait()?;
@@ -156,7 +164,6 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
         "vhost-user-fs-pci,chardev=files,tag=host",
     ]);
     command.arg("-kernel").arg(kernel.image());
-    command.arg("-initrd").arg(kernel.initramfs());
     let mut line = format!("console={console} quiet panic=-1 skep-vm={}", script.display());
     if machine.cpu_mode == CpuMode::Reduced {
         line += REDUCED_KERNEL_OPTIONS;
