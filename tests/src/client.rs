@@ -121,7 +121,7 @@ fn describe_failures(replies: &[Reply]) -> String {
 /// The outside client.
 pub struct Client {
     space: Namespaces,
-    testbox: PathBuf,
+    pub(crate) testbox: PathBuf,
 }
 
 impl Client {

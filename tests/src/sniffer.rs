@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use crate::client::Background;
+use crate::client::{Background, Client};
 use crate::cluster::Cluster;
 use crate::namespaces::Namespaces;
 
@@ -28,6 +28,11 @@ pub struct Sniffer(Background);
 impl Sniffer {
     pub fn start(cluster: &Cluster) -> Result<Self> {
         Self::start_on(&cluster.switch, &cluster.settings.testbox, MARKER)
+    }
+
+    /// Captures in the namespace of a client that is also the switch.
+    pub fn on_client(client: &Client) -> Result<Self> {
+        Self::start_on(client.space(), &client.testbox, MARKER)
     }
 
     /// Counts the frames on `switch` that contain `marker`.

@@ -16,6 +16,7 @@ mod release;
 mod setup;
 mod step;
 mod test;
+mod vagrant;
 mod vm;
 
 use std::process::ExitCode;
@@ -67,6 +68,8 @@ enum Command {
     Test(test::Options),
     /// Runs the eBPF and node tests and a single-node swarm on Debian's cloud kernel in a virtual machine.
     Vm(vm::Options),
+    /// Brings up the Vagrant testbed with two kernels, checks the swarm, and destroys it.
+    Vagrant(vagrant::Options),
     /// Forwards a local port to the dashboard of a demo node. The demo starts this command.
     #[command(hide = true)]
     Page { pid: i32 },
@@ -93,6 +96,7 @@ fn main() -> ExitCode {
         Command::Release(options) => release::run(&options),
         Command::Test(options) => test::run(&options),
         Command::Vm(options) => vm::run(&options),
+        Command::Vagrant(options) => vagrant::run(&options),
         Command::Page { pid } => demo::dashboard_proxy::relay(pid),
         Command::Bench { what, agent } => match what {
             None => bench::run(&agent),

@@ -54,6 +54,20 @@ pub fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     result
 }
 
+/// Runs `work`, which prints nothing, and periodically prints that it still runs.
+pub fn with_progress<T>(what: &str, work: impl FnOnce() -> T) -> T {
+    let start = Instant::now();
+    std::thread::scope(|scope| {
+        let (_end, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                print_line(&format!("    ... {what}, {} s", start.elapsed().as_secs()));
+            }
+        });
+        work()
+    })
+}
+
 /// Runs a command, and prints its output only if it fails. Meanwhile a spinner shows the last line. Without a
 /// terminal, that line is printed periodically.
 pub fn run_quiet(what: &str, command: &mut Command) -> Result<()> {

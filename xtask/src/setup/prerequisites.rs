@@ -494,6 +494,32 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         is_installed: || in_path("modprobe"),
     },
     Prerequisite {
+        purpose: Purpose::Vagrant,
+        name: "Vagrant and libvirt",
+        reason: "run the testbed",
+        // The package libvirt-daemon-system would start a libvirtd on this machine.
+        source: Source::Packages(VAGRANT_PACKAGES),
+        is_installed: || VAGRANT_PACKAGES.iter().copied().all(has_package),
+    },
+    Prerequisite {
+        purpose: Purpose::Vagrant,
+        name: "dnsmasq, ip, iptables and slirp4netns",
+        reason: "make the networks of the machines",
+        source: Source::Packages(&["dnsmasq-base", "iproute2", "iptables", "slirp4netns"]),
+        is_installed: || {
+            ["dnsmasq", "ip", "iptables", "slirp4netns"]
+                .into_iter()
+                .all(in_path)
+        },
+    },
+    Prerequisite {
+        purpose: Purpose::Vagrant,
+        name: "mkfs.ext4, qemu-img and a static busybox",
+        reason: "make the box, its initramfs and the test images",
+        source: Source::Packages(&["e2fsprogs", "qemu-utils", "busybox-static"]),
+        is_installed: || in_path("mkfs.ext4") && in_path("qemu-img") && has_static_busybox(),
+    },
+    Prerequisite {
         purpose: Purpose::Arm64,
         name: "a C compiler for arm64",
         reason: "compiles ring and zlib-ng, and links the program",
@@ -524,6 +550,8 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         is_installed: || in_path("qemu-system-aarch64"),
     },
 ];
+
+const VAGRANT_PACKAGES: &[&str] = &["vagrant", "vagrant-libvirt", "libvirt-daemon", "libvirt-clients"];
 
 /// The path of virtiofsd in Debian 13 and later, and in Debian 12.
 pub const VIRTIOFSD: [&str; 2] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd"];

@@ -27,6 +27,8 @@ pub enum Purpose {
     Rpm,
     /// Run the tests in a virtual machine.
     VirtualMachine,
+    /// Run the Vagrant testbed.
+    Vagrant,
     /// Compile for arm64 on an amd64 machine, and run the result.
     Arm64,
     /// Run an arm64 virtual machine.
@@ -69,6 +71,12 @@ impl Purpose {
         Purpose::Package,
         Purpose::AptRepository,
         Purpose::Machines,
+        Purpose::Rootfs,
+    ];
+    pub const VAGRANT: &[Purpose] = &[
+        Purpose::Agent,
+        Purpose::VirtualMachine,
+        Purpose::Vagrant,
         Purpose::Rootfs,
     ];
     pub const LINT: &[Purpose] = &[Purpose::Agent, Purpose::Gateway, Purpose::Lint];
