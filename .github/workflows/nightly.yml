@@ -1,4 +1,5 @@
-# Runs what the gate leaves out: all tests, each cluster test alone, and the searches with new seeds. See docs/contributing/testing.md.
+# Runs what the gate leaves out: all tests, each cluster test alone, the searches with new seeds, and the tests in virtual machines.
+# See docs/contributing/testing.md.
 name: Nightly
 
 on:
@@ -24,16 +25,22 @@ jobs:
       matrix:
         include:
           - name: simulation
-            arguments: simulation --minutes 60 --seed $SEED
+            arguments: test simulation --minutes 60 --seed $SEED
           - name: volume model
-            arguments: properties --part volume_model --minutes 60 --seed $SEED
+            arguments: test properties --part volume_model --minutes 60 --seed $SEED
           - name: properties
-            arguments: properties --minutes 60 --seed $SEED
+            arguments: test properties --minutes 60 --seed $SEED
           # The time counts for each crate with fuzzers.
           - name: fuzzers
-            arguments: fuzz --minutes 10 --seed $SEED
+            arguments: test fuzz --minutes 10 --seed $SEED
           - name: each test alone
-            arguments: --alone node cluster swarm web topologies oracle ingress
+            arguments: test --alone node cluster swarm web topologies oracle ingress
+          - name: Vagrant
+            arguments: vagrant
+          - name: Linux 6.1
+            arguments: vm
+          - name: Linux 6.12
+            arguments: vm --kernel linux-image-6.12-cloud-amd64
     steps:
       - uses: actions/checkout@v5
         with:
@@ -47,4 +54,4 @@ jobs:
         run: |
           export SEED=$((GITHUB_RUN_NUMBER * 100000000))
           docker run --rm --init --privileged --cgroupns=host --volume /var/lib --volume "$PWD:/skep" skep-build \
-            cargo xtask test ${{ matrix.arguments }}
+            cargo xtask ${{ matrix.arguments }}

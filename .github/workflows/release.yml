@@ -39,17 +39,25 @@ jobs:
           path: target/dist
           if-no-files-found: error
 
-  # The tests of xtask/src/release/verify.rs. They install and run third-party programs, so they do not get the signing key.
+  # The tests of xtask/src/release/verify.rs, and those on other kernels. They install and run third-party programs, so they do not get
+  # the signing key.
   programs:
-    name: programs for ${{ matrix.arch }}
+    name: ${{ matrix.arguments }}
     needs: files
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     strategy:
+      fail-fast: false
       matrix:
         include:
           - arch: amd64
             arguments: test --gate
+          - arch: amd64
+            arguments: vagrant
+          - arch: amd64
+            arguments: vm
+          - arch: amd64
+            arguments: vm --kernel linux-image-6.12-cloud-amd64
           - arch: arm64
             arguments: vm --arch arm64 --target swarm
     steps:
