@@ -53,7 +53,7 @@ jobs:
           - arch: amd64
             arguments: test --gate
           - arch: amd64
-            arguments: vagrant
+            arguments: vagrant --emulate
           - arch: amd64
             arguments: vm
           - arch: amd64
