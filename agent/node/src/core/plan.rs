@@ -589,8 +589,13 @@ fn plan_shutdown(
             }
             return;
         }
-        if reporter.task.desired_state >= TaskState::Remove {
-            reporter.report(TaskState::Shutdown, "shutdown", String::new(), Some(container));
+        // The Engine may still carry out a start that has timed out. So the task has stopped only when its
+        // container is gone.
+        let may_start = container.phase == Phase::Created && observed.retry_at.contains_key(&task_id);
+        if may_start || reporter.task.desired_state >= TaskState::Remove {
+            if !may_start {
+                reporter.report(TaskState::Shutdown, "shutdown", String::new(), Some(container));
+            }
             reporter.plan.actions.push(Action::Remove {
                 task_id,
                 container_id,

@@ -613,3 +613,17 @@ fn busy_or_waiting_tasks_are_skipped() {
     let plan = plan(&set, &observed, 10, 1);
     assert_eq!((plan.actions.len(), plan.wake_at), (0, Some(50)));
 }
+
+#[test]
+fn a_task_whose_start_has_timed_out_stops_only_when_its_container_is_gone() {
+    for state in [TaskState::Shutdown, TaskState::Remove] {
+        let mut engine = Engine::default();
+        engine.settle(&desired(vec![task("t", TaskState::Ready)]));
+        engine.observed.retry_at.insert("t".into(), 0);
+        let set = desired(vec![task("t", state)]);
+        let actions = plan(&set, &engine.observed, engine.now, 1).actions;
+        assert!(matches!(actions[..], [Action::Remove { .. }]), "{actions:?}");
+        engine.settle(&set);
+        assert_eq!(last(&engine).0, TaskState::Shutdown);
+    }
+}
