@@ -14,7 +14,8 @@ use tonic::transport::Server;
 
 use super::ServerState;
 use super::authorization::authorization_layer;
-use super::listener::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
+use super::listener::{KEEPALIVE_INTERVAL, Stream};
+use crate::rpc::channel::SESSION_TIMEOUT;
 use crate::rpc::wire::raft_server::RaftServer;
 
 /// Serves until `accepted` is closed. Call this on the Raft thread.
@@ -22,7 +23,7 @@ pub async fn serve_heartbeats(server: Arc<ServerState>, accepted: mpsc::Receiver
     let incoming = ReceiverStream::new(accepted).map(reregister);
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(SESSION_TIMEOUT))
         .layer(authorization_layer(server.authorizer.clone()))
         .add_service(RaftServer::from_arc(server))
         .serve_with_incoming(incoming);

@@ -42,7 +42,7 @@ use crate::rpc::wire::reverse_tunnel_server::ReverseTunnelServer;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a caller's host may take to acknowledge a keepalive ping.
-pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removed node's connection stays open, so that the node can learn why it is refused.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Max lifetime of an unauthenticated connection. A join may wait this long for the leader.
