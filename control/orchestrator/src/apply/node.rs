@@ -85,7 +85,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         raft_id: node.raft_id,
         ..Default::default()
     };
-    node_claims::check(state, at, None, &mut node, true);
+    node_claims::check(state, at, None, &mut node, c.node.description.as_ref());
     state.nodes.insert(node.id.clone(), Arc::new(node));
     node_claims::settle(state, at, &c.node.id, former.as_deref());
     super::feature_level::track_next_level(state, at);
@@ -242,7 +242,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     if let Some(max_level) = c.max_level {
         node.max_level = max_level;
     }
-    node_claims::check(state, at, Some(&*record), &mut node, c.description.is_some());
+    node_claims::check(state, at, Some(&*record), &mut node, c.description.as_ref());
     let had_session = node.had_session;
     // Only a node's own session reports a state other than `Down`.
     let is_connected = c.state.is_some() && node.state() != NodeState::Down;

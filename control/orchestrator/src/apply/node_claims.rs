@@ -93,20 +93,22 @@ fn is_hostname_taken(state: &ClusterState, node: &Node, name: &str) -> bool {
 }
 
 /// Checks a node's report before it is stored. `old` is the stored record, or `None` if the node joins.
-/// `has_description` says whether the report has a description.
+/// `reported` is the description in the report, if it has one.
 pub fn check(
     state: &ClusterState,
     at: ApplyContext,
     old: Option<&Node>,
     node: &mut Node,
-    has_description: bool,
+    reported: Option<&NodeDescription>,
 ) {
     let addresses = Addresses::of(node);
     if !addresses.is_empty() && old.is_none_or(|old| Addresses::of(old) != addresses) {
         node.addresses_since = at.index;
     }
-    if has_description {
-        check_hostname(state, old, node);
+    if let Some(reported) = reported {
+        if !reported.is_partial {
+            check_hostname(state, old, node);
+        }
         check_tunnel_keys(state, old.map_or(&[][..], tunnel_keys), node);
     }
 }

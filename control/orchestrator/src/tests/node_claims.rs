@@ -156,6 +156,8 @@ fn a_worker_gets_another_host_name_only_when_it_is_free() {
     for name in ["", "N2"] {
         describe(&mut world, "n1", |d| d.hostname = name.into());
     }
+    // An agent that restarts knows no name yet, which must not withdraw the claim.
+    describe(&mut world, "n1", |d| d.is_partial = true);
     assert_eq!(hostnames(&world), ["", "n2"]);
     assert_eq!(reported(&world, "node-claim"), ["n1"]);
     describe(&mut world, "n2", |d| d.hostname = "n1".into());
