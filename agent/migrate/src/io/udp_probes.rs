@@ -13,7 +13,7 @@ use skep_model::NodeId;
 use crate::core::tunnel_ports::{Arrival, ports};
 
 /// A probe is this text, followed by the id of its sender.
-const PREFIX: &str = "skep migrate probe from ";
+const PREFIX: &str = "skep-migrate probe from ";
 /// The most datagrams that one call reads from a port, so that a flood cannot hold up the call.
 const MAX_DATAGRAMS: usize = 4096;
 
