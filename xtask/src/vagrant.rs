@@ -101,7 +101,13 @@ fn run_testbed(run: &Run, settings: &Settings) -> Result<()> {
     step::timed(
         &format!("boot {} machines with {processor}", settings.nodes),
         || host.vagrant(&["up", "--no-provision", "--no-destroy-on-error"]),
-    )?;
+    )
+    .inspect_err(|_| {
+        println!(
+            "{}",
+            host.qemu_logs().unwrap_or_else(|error| format!("{error:#}"))
+        )
+    })?;
     let guests = Guest::all(&host, settings.nodes)?;
     let result = step::timed("provision", || provision(&host, &guests, settings))
         .and_then(|()| checks::run(&host, &guests));

@@ -93,7 +93,7 @@ impl BaseBox {
         let key = self.home()?.join("ssh-key");
         Ok(format!(
             "    node.ssh.private_key_path = {key:?}\n    \
-             node.vm.provider(:libvirt) {{ |m| m.kernel = {image:?}; m.initrd = {initramfs:?}; m.cmd_line = {KERNEL_OPTIONS:?} }}\n"
+             node.vm.provider(:libvirt) {{ |m| m.graphics_type = \"none\"; m.kernel = {image:?}; m.initrd = {initramfs:?}; m.cmd_line = {KERNEL_OPTIONS:?} }}\n"
         ))
     }
 }

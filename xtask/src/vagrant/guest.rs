@@ -76,7 +76,7 @@ impl<'a> Guest<'a> {
 
     pub fn reboot(&self) -> Result<()> {
         self.disconnect()?;
-        self.host.vagrant(&["reload", &self.name])
+        self.host.vagrant(&["reload", "--no-provision", &self.name])
     }
 
     pub fn cut_power(&self) -> Result<()> {

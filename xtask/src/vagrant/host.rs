@@ -98,6 +98,12 @@ impl Host {
         Ok(host)
     }
 
+    /// Returns the logs of libvirt's qemu processes.
+    pub fn qemu_logs(&self) -> Result<String> {
+        let script = "tail --lines 50 /var/log/libvirt/qemu/*.log";
+        self.client.exec(&["sh", "-c", script])?.ok()
+    }
+
     /// Runs Vagrant, and shows its progress.
     pub fn vagrant(&self, arguments: &[&str]) -> Result<()> {
         let what = format!("vagrant {}", arguments.join(" "));
@@ -174,7 +180,7 @@ fn provider_options(settings: &Settings) -> Result<String> {
   config.vm.graceful_halt_timeout = {0}
   config.vm.box_check_update = false
   config.ssh.insert_key = false
-  config.vm.provider(:libvirt) {{ |m| m.default_prefix = ""; m.graphics_type = "none"; {processor} }}
+  config.vm.provider(:libvirt) {{ |m| m.default_prefix = ""; {processor} }}
 "#,
         TIMEOUT.as_secs()
     );

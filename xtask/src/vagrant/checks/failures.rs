@@ -9,7 +9,7 @@ use skep_tests::swarm::{self, Docker};
 use super::services::ENCRYPTED_NAME;
 use super::{EXAMPLE, EXAMPLE_PORT, PEER_PORT, Testbed, eventually};
 use crate::step;
-use crate::vagrant::guest::private_address;
+use crate::vagrant::guest::{on_all, private_address};
 
 const FLOATING_IP: Ipv4Addr = private_address(100);
 /// From `examples/whoami.yml`.
@@ -91,7 +91,8 @@ pub fn update_during_boot(testbed: &Testbed) -> Result<()> {
         "the update has not replaced all tasks"
     );
     testbed.wait_for_mesh()?;
-    let journal = first.sh(&format!("journalctl --no-pager --unit skep --since @{started}"))?;
+    let journalctl = format!("journalctl --no-pager --unit skep --since @{started}");
+    let journal = on_all(testbed.guests, |guest| guest.sh(&journalctl))?.join("\n");
     if let Some(line) = journal.lines().find(|line| line.contains("advice=open UDP")) {
         bail!("a firewall is blamed for a node that starts: {line}");
     }
