@@ -11,14 +11,13 @@ mod host;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::runs::{self, Run};
 use skep_tests::swarm::Docker;
 use skep_tests::{images, testbox};
 
-use self::base_box::BaseBox;
+use self::base_box::{BaseBox, NEWER_KERNEL, NEWER_MACHINE};
 use self::guest::Guest;
 use self::host::{Host, Settings};
 use crate::architecture::Architecture;
@@ -27,11 +26,6 @@ use crate::{package, step};
 
 /// The label of this command's runs (`skep_tests::runs`).
 const LABEL: &str = "vagrant";
-/// Only ends a step that hangs. In an emulated machine, a container needs up to a minute to start.
-const TIMEOUT: Duration = Duration::from_secs(900);
-/// The number of the machine that boots [`NEWER_KERNEL`]. The others boot Debian 12's default kernel.
-const NEWER_MACHINE: usize = 2;
-const NEWER_KERNEL: &str = "linux-image-6.12-cloud-amd64";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {

@@ -10,12 +10,14 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use skep_tests::target_dir;
 
-use super::{NEWER_KERNEL, NEWER_MACHINE};
 use crate::architecture::Architecture;
 use crate::package::write;
 use crate::step;
 use crate::vm::kernel::{Initramfs, Kernel};
 
+/// The number of the machine that boots [`NEWER_KERNEL`]. The others boot Debian 12's default kernel.
+pub const NEWER_MACHINE: usize = 2;
+pub const NEWER_KERNEL: &str = "linux-image-6.12-cloud-amd64";
 const NAME: &str = "debian/bookworm64";
 /// Where Vagrant looks for version 0 of [`NAME`], below its home.
 const BOX_PATH: &str = "boxes/debian-VAGRANTSLASH-bookworm64/0/libvirt";

@@ -13,8 +13,7 @@ cp --archive "$@" tree/lib/modules/
 
 ssh-keygen -q -t ed25519 -N '' -C vagrant -f ssh-key
 chroot tree useradd --create-home --shell /bin/bash vagrant
-chroot tree install -d -m 700 -o vagrant -g vagrant /home/vagrant/.ssh
-cp ssh-key.pub tree/home/vagrant/.ssh/authorized_keys
+chroot tree sh -ec 'install -d -m 700 -o vagrant -g vagrant ~vagrant/.ssh; cat >~vagrant/.ssh/authorized_keys' <ssh-key.pub
 printf 'Defaults !fqdn\nvagrant ALL=(ALL) NOPASSWD: ALL\n' >tree/etc/sudoers.d/vagrant
 
 printf 'auto lo eth0\niface lo inet loopback\niface eth0 inet dhcp\n' >tree/etc/network/interfaces

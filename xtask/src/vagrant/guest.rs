@@ -9,8 +9,7 @@ use skep_tests::Output;
 use skep_tests::command::{self, quote};
 use skep_tests::swarm::Docker;
 
-use super::TIMEOUT;
-use super::host::Host;
+use super::host::{Host, TIMEOUT};
 use crate::package::write;
 
 /// All commands share one connection, because an emulated machine needs seconds for a handshake.

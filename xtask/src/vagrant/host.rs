@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::command::{self, describe, quote};
@@ -15,11 +16,12 @@ use skep_tests::namespaces::Namespaces;
 use skep_tests::runs::{Process, Run};
 use skep_tests::{Client, until, workspace};
 
-use super::TIMEOUT;
 use super::base_box::BaseBox;
 use crate::package::write;
 use crate::step;
 
+/// Only ends a step that hangs. In an emulated machine, a container needs up to a minute to start.
+pub const TIMEOUT: Duration = Duration::from_secs(900);
 const LIBVIRT_DIRS: [&str; 4] = [
     "/etc/libvirt",
     "/var/lib/libvirt",

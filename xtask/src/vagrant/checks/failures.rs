@@ -7,7 +7,7 @@ use serde_json::Value;
 use skep_tests::swarm::{self, Docker};
 
 use super::services::ENCRYPTED_NAME;
-use super::{EXAMPLE, EXAMPLE_PORT, PEER_PORT, Testbed, eventually};
+use super::testbed::{EXAMPLE, EXAMPLE_PORT, PEER_PORT, Testbed, eventually};
 use crate::step;
 use crate::vagrant::guest::{on_all, private_address};
 

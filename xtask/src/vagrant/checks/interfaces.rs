@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result, ensure};
 
 use super::services::{PLAIN_NAME, readable_frames};
-use super::{PEER_PORT, Testbed, eventually};
+use super::testbed::{PEER_PORT, Testbed, eventually};
 use crate::vagrant::guest::{Guest, on_all};
 
 /// A key of 16 bytes and a salt of 4 (RFC 4106).

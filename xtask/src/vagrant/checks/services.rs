@@ -5,7 +5,7 @@ use serde_json::Value;
 use skep_tests::client::replies;
 use skep_tests::sniffer::Sniffer;
 
-use super::{EXAMPLE_PORT, PEER, PEER_PORT, Testbed, eventually, in_task};
+use super::testbed::{EXAMPLE_PORT, PEER, PEER_PORT, Testbed, eventually, in_task};
 use crate::step;
 use crate::vagrant::guest::on_all;
 
