@@ -125,7 +125,7 @@ fn migrate_and_undo(machines: &Machines) -> Result<()> {
     encryption::wait_for_traffic(machines)?;
     machines.on_all(|machine| entries.check_in_skep(machine))?;
     check_paths(machines, &rest)?;
-    // One capture starts before the other ends, so that no frame is missed.
+    // The undo's capture starts before the move's capture ends, so that no frame is missed.
     let undo_capture = encryption::Capture::start(machines)?;
     capture.finish("the move")?;
 

@@ -1,7 +1,7 @@
 //! Provides the box that the Vagrantfile names: Debian's public one, or a substitute that is built here.
 //!
 //! The substitute already has Docker, and starts few services, so that it boots fast enough under emulation.
-//! It has no boot loader. qemu boots the kernels of `cargo xtask vm` directly.
+//! The substitute needs no boot loader, because qemu boots the kernels of `cargo xtask vm` directly.
 
 use std::fs;
 use std::path::{Path, PathBuf};

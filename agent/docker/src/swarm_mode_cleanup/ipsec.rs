@@ -8,7 +8,7 @@ use skep_host::say_error;
 
 use crate::core::swarm_ipsec::{self, Arguments};
 
-/// One kind of entry, with the programs that list and delete it.
+/// A kind of IPsec entry or firewall rule, with the programs that list and delete such entries.
 struct Kind {
     name: &'static str,
     list: (&'static str, &'static [&'static str]),

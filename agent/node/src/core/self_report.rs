@@ -192,7 +192,8 @@ impl SelfReport {
 
     /// Builds the node status. `fixed` holds the fields that never change while the node is in its swarm.
     /// `engine` is the Docker Engine's description of the node. Without it, the description is partial.
-    /// It is still sent, because after a reboot the stored one would say that the node's network is up.
+    /// A partial description is sent too. Otherwise, after a reboot, the managers would keep the old MTU, which
+    /// means that the node's network is up.
     pub fn node_status(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
         let mut seen = BTreeSet::new();
         let texts = self.problems().map(|(_, text)| text);

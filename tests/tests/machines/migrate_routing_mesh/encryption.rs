@@ -49,7 +49,7 @@ impl Capture {
 /// Checks that a [`Capture`] fails if the same datagram passes between the machines without encryption.
 pub fn check_capture(machines: &Machines) -> Result<()> {
     let capture = Capture::start(machines)?;
-    // Nothing listens on this port.
+    // Port 9 has no server, because the datagram only has to pass the switch.
     let send = format!(
         "docker run --rm --network host skep-test skep-testbox udp {}:9",
         machines.machine(2).address()

@@ -47,7 +47,7 @@ pub struct Container {
     pub id: String,
     /// The path of its network namespace, as seen from the host.
     pub netns: String,
-    /// The same path, as seen from its node.
+    /// The path of its network namespace, as seen from its node.
     pub netns_on_node: String,
 }
 

@@ -18,7 +18,7 @@ const EXAMPLE_REPLICAS: usize = 3;
 /// Cuts the power of the last machine while it holds the floating IP, and leaves it off.
 pub fn power_cut(testbed: &Testbed) -> Result<()> {
     let (first, last) = (testbed.first(), testbed.last());
-    // One of two managers is no majority, and could not replace the lost tasks.
+    // With two managers, the survivor would have no majority, and could not replace the lost tasks.
     if testbed.guests.len() == 2 {
         first.docker_ok(&["node", "demote", &last.name])?;
     }
