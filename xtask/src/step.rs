@@ -1,6 +1,7 @@
 //! Prints each step of a command with its duration. If a step's program fails, shows the program's last lines
 //! of output. Steps can run in parallel; each output line then names its step.
 
+mod incremental;
 mod tail;
 
 use std::fs::{self, File};
@@ -24,6 +25,9 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 /// One spinner for each running program, drawn below the output on a terminal.
 static SPINNERS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+/// Decided once, so that an edit during a command does not make it compile everything twice.
+static IS_INCREMENTAL: LazyLock<bool> =
+    LazyLock::new(|| incremental::is_useful(skep_tests::workspace(), &skep_tests::target_dir()));
 
 /// Prints a line above the spinners.
 pub fn print_line(line: &str) {
@@ -196,6 +200,9 @@ pub fn cargo(arguments: &[&str]) -> Command {
     let inherited = std::env::vars_os().map(|(name, _)| name);
     for name in inherited.filter(|name| is_package_variable(&name.to_string_lossy())) {
         command.env_remove(name);
+    }
+    if std::env::var_os("CARGO_INCREMENTAL").is_none() && !*IS_INCREMENTAL {
+        command.env("CARGO_INCREMENTAL", "0");
     }
     command
 }
