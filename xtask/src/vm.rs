@@ -150,7 +150,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
     if !options.arch.is_native() {
         machine.cpu_mode = CpuMode::InstructionCounted;
-    } else if !options.kvm && !TARGETS.iter().any(|(name, _)| options.is_selected(name)) {
+    } else if !options.kvm {
         machine.cpu_mode = CpuMode::Reduced;
     }
     run_tests(&machine, options)

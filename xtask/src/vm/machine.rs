@@ -34,8 +34,7 @@ const FOREIGN_PACKETS: u32 = 100_000;
 pub enum CpuMode {
     Kvm,
     Emulated,
-    /// Emulated, without the features of amd64 and of the kernel that are slow to emulate. For tests that
-    /// mostly start programs.
+    /// Emulated, without the features of amd64 and of the kernel that are slow to emulate.
     Reduced,
     /// Emulated, and the guest's clock counts 2 ns for each instruction (QEMU's `-icount`). So the timeouts
     /// of dockerd and of the tests do not depend on how slow the emulation is.
