@@ -5,8 +5,8 @@ mod commands;
 
 use std::process::ExitCode;
 
-use skep_host::docker_socket;
 use skep_host::io::process_memory::{disable_core_dumps, purge_eagerly};
+use skep_host::{docker_socket, terminal};
 use skep_node::{daemon, socket_relay};
 use skep_process::lifecycle::{abort_on_panic, exit_code, install_tls_provider};
 use skep_process::{installed, logging};
@@ -22,7 +22,8 @@ use crate::commands::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    exit_code(parse().and_then(|cli| run(cli.command)))
+    let result = parse().and_then(|cli| run(cli.command));
+    exit_code(result.and_then(|()| terminal::check_output()))
 }
 
 fn run(command: Command) -> anyhow::Result<()> {

@@ -17,6 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use skep_client::endpoint::HostOptions;
+use skep_host::terminal;
 use skep_migrate_common::command::MigrateCommand;
 use skep_process::lifecycle::exit_code;
 
@@ -41,7 +42,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    exit_code(run(Cli::parse()))
+    exit_code(run(Cli::parse()).and_then(|()| terminal::check_output()))
 }
 
 fn run(cli: Cli) -> anyhow::Result<()> {
