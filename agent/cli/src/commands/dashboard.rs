@@ -54,6 +54,7 @@ pub async fn run(command: UiCommand) -> anyhow::Result<()> {
         UiCommand::Link(options) => print(&link(&options.time, options.allow_changes).await?, &options),
         UiCommand::Status(output) => {
             let status: UiStatus = skep_client::get("/skep/ui").await?;
+            ensure_known(&status)?;
             output
                 .format
                 .print(json::Dashboard::from(&status), || format_status(&status))?;
@@ -76,6 +77,15 @@ pub async fn run(command: UiCommand) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Fails if the node cannot read the swarm's settings. A manager without a leader may still serve the dashboard,
+/// so the status must not say that it is off.
+fn ensure_known(status: &UiStatus) -> anyhow::Result<()> {
+    match (status.is_served, &status.problem) {
+        (None, Some(problem)) => bail!("{problem}"),
+        _ => Ok(()),
+    }
 }
 
 fn format_status(status: &UiStatus) -> String {
@@ -142,6 +152,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn unknown_status_is_an_error() {
+        let error = ensure_known(&from_json(json!({"problem": "no leader"}))).unwrap_err();
+        assert_eq!(error.to_string(), "no leader");
+        ensure_known(&from_json(json!({"is_served": false, "problem": "port in use"}))).unwrap();
+    }
 
     #[test]
     fn local_link_shows_ssh_tunnel_hint() {
