@@ -408,7 +408,7 @@ pub async fn flows(daemon: &Daemon) -> FlowTables {
         Ok(usage) => FlowTables {
             tables: vec![
                 row("established", usage.established),
-                row("half-open", usage.half_open),
+                row("half_open", usage.half_open),
             ],
             error: None,
         },

@@ -32,6 +32,7 @@ documents! {
         tasks_desired: usize,
         /// The last errors on the nodes whose gateway does not run.
         task_errors: BTreeSet<String>,
+        /// The number of routers that get requests, including closed ones, which respond with 503.
         routers_served: usize,
         label_errors: usize,
     }
@@ -53,8 +54,10 @@ views! {
         /// `http`, `https`, both or none.
         ports: Vec<String>,
         middlewares: Vec<String>,
-        /// `serves`, `closed: REASON` if it responds with 503, or `not served: REASON`.
-        state: String,
+        /// `serves`, `closed` if the router responds with 503, or `not-served` if it gets no requests.
+        state: String = router.state.split(':').next().unwrap_or_default().replace(' ', "-"),
+        /// Why the router is closed or not served.
+        reason: Option<String> = router.state.split_once(": ").map(|(_, reason)| reason.to_string()),
     }
 
     struct LabelProblem(problem: label_problem::Problem) {
@@ -93,14 +96,15 @@ views! {
     }
 
     struct Certificate(certificate: certificates::CertificateRow) {
-        /// The name that `skep gateway certificate rm` takes.
-        title: String,
+        /// The name that `skep gateway certificate rm` takes. Null if the state is `missing`.
+        title: Option<String> = non_empty(&certificate.title),
         names: Vec<String>,
         /// `own`, `imported`, or the ACME server. Null if there is no certificate yet.
         from: Option<String> = non_empty(&certificate.from),
         expires: Option<Time> = certificate.expires.as_ref().map(Time::from_rfc3339),
         state: CertificateState = certificate.state.into(),
-        /// Why the certificate is missing, unreadable or untrusted, or why its last order failed.
+        /// Why the certificate is missing, unreadable or untrusted, or why its last order failed. If ordering is
+        /// off, only `error` of the whole list says so.
         error: Option<String> = non_empty(&certificate.error),
         /// When a failed order is retried.
         next: Option<Time> = certificate.next.as_ref().map(Time::from_rfc3339),

@@ -16,6 +16,7 @@ views! {
     struct Status(status: status::Status) {
         /// The version of the agent.
         version: String,
+        /// On a manager, the health of the swarm. On any other node, the health of that node alone.
         health: Health = status.health.into(),
         /// The most severe finding is first.
         findings: Vec<Finding> = list(&status.findings),
@@ -51,6 +52,7 @@ views! {
         role: Option<&'static str> = swarm.member().map(|member| member.role.as_str()),
         hostname: Option<String> = swarm.member().and_then(|member| member.hostname.clone()),
         cluster_id: Option<String> = swarm.member().map(|member| member.cluster_id.to_string()),
+        /// The leader's host name. Null if this node does not know it.
         leader_name: Option<String> = swarm.member().and_then(|member| member.leader_name.clone()),
         /// The swarm's feature level.
         // `packaging/scripts/preinst` reads the first line with this key.
@@ -76,7 +78,7 @@ views! {
     struct Condition(condition: condition::Condition) {
         /// The kind of object, such as `service`.
         kind: String,
-        /// The object's name. For a node and its disks, the node's id.
+        /// The object's name. For a node and its disks, the node's id. Empty for the kind `managers`.
         object: String,
         /// `working`, `starting`, `failing` or `unknown`.
         state: &'static str = condition.state.as_str(),

@@ -62,6 +62,7 @@ views! {
     }
 
     struct Dashboard(status: ui::UiStatus) {
+        /// Whether this node serves the dashboard.
         on: bool = status.is_served == Some(true),
         /// Why this node does not serve the dashboard.
         error: Option<String> = status.problem.clone(),

@@ -21,12 +21,13 @@ documents! {
 
 views! {
     struct FloatingIp(ip: ingress::FloatingIpStatus) {
-        /// In CIDR notation.
+        /// The address, without a prefix length.
         address: String,
         /// Null if no node holds the address.
         active_node: Option<String>,
+        /// When `active_node` last changed.
         since: Option<Time> = ip.since.as_ref().map(Time::from_rfc3339),
-        /// Why the active node got the address.
+        /// Why `active_node` changed.
         reason: Option<String>,
         /// The node that held it before.
         previous: Option<String>,
@@ -61,7 +62,7 @@ views! {
     }
 
     struct AllowLists(lists: ingress::AllowLists) {
-        /// The clients that may connect by default.
+        /// The networks of the clients that may connect by default, or the single entry `all`.
         allow: Vec<String>,
         /// The services with a list of their own.
         services: Vec<ServiceAllowList> = list(&lists.services),
@@ -105,6 +106,7 @@ views! {
     }
 
     struct Drops(drops: net::Drops) {
+        /// Only the reasons for which this node has dropped packets.
         drops: Vec<DropCount> = list(&drops.drops),
         /// Why the counters cannot be read.
         error: Option<String>,
@@ -124,6 +126,7 @@ views! {
     }
 
     struct FlowTable(table: net::FlowTable) {
+        /// `established` or `half_open`, as in the metric `skep_flows`.
         table: String,
         /// The number of entries.
         used: u64,
@@ -180,6 +183,7 @@ views! {
     struct Rule(rule: policy::PolicyEntry) {
         /// The kind of object that has the label: `network`, `service` or `swarm`.
         kind: String,
+        /// The name of that object. For the swarm, it is `(default)`.
         name: String,
         label: String,
         /// The label's value, or the proxies of an isolated network.
@@ -206,7 +210,7 @@ views! {
         reason: String,
     }
 
-    /// The packets of one connection, in one direction, within about a second. Each line has one flow.
+    /// The packets of one connection, in one direction, within about a second.
     struct Flow(flow: skep_model::Flow) {
         /// The time of the last packet.
         at: Time = Time::from_nanos(flow.at),
@@ -232,7 +236,12 @@ views! {
 
     /// The source or the destination of a flow. A string is empty if its value is unknown.
     struct FlowEnd(end: skep_model::FlowEnd) {
-        address: String,
+        // The history stores clients outside the swarm with the unspecified address.
+        address: String = match end.address.parse::<IpAddr>() {
+            Ok(address) if address.is_unspecified() => String::new(),
+            _ => end.address.clone(),
+        },
+        /// 0 if the port is unknown, or the protocol has none.
         port: u16,
         /// The external DNS name that the sender resolved to the address, or the name in a query.
         name: String,

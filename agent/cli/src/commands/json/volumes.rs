@@ -102,7 +102,7 @@ views! {
         sent_bytes: u64,
         /// Whether the data goes through a manager.
         is_relayed: bool,
-        /// The time from the end of the old tasks until the new tasks could start.
+        /// How long the move kept the tasks stopped: from the end of the old tasks until the new ones could start.
         pause_ms: i64,
     }
 

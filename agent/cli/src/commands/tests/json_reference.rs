@@ -25,7 +25,13 @@ skep status --format json | jq -r '.findings[].text'
 Every field is always present. A later version [may add fields and values](compatibility.md#stable-names), so ignore those that you do not know. \
 Texts such as `text`, `reason` and `error` are for people, and their wording may change.
 
-[The JSON Schema](json.schema.json) describes the types on this page. `skep migrate status` has [its own schema](migrate-status.schema.json). \
+- A command prints one document. An empty list is `[]`, never `null`. `skep stats` measures once, and exits.
+- `skep flows` is the exception: it prints one object on each line, and nothing if it sees no traffic.
+- Errors and progress go to standard error, as text. A command that fails exits with 1, and prints no JSON. \
+Only `skep doctor`, `skep status --check` and `skep version` print their document and may still exit with 1. Wrong arguments give the exit code 2.
+
+[The JSON Schema](json.schema.json) has one property for each command. To validate an output, wrap it as in `{\"skep status\": OUTPUT}`. \
+`skep migrate status` has [its own schema](migrate-status.schema.json). \
 `skep volume inspect` prints volumes as Docker does.
 ";
 /// The commands whose JSON is not defined in `json/`.
@@ -96,11 +102,19 @@ fn schema() -> Value {
             .iter()
             .map(|(name, of)| (name.to_string(), of(&mut generator))),
     );
+    let mut definitions = json!(generator.definitions());
+    // schemars treats a field that may be null as optional, but the commands always print it.
+    for definition in definitions.as_object_mut().unwrap().values_mut() {
+        if let Some(fields) = definition["properties"].as_object() {
+            definition["required"] = json!(Vec::from_iter(fields.keys()));
+        }
+    }
+    definitions["Time"]["format"] = json!("date-time");
     json!({
         "$schema": generator.settings().meta_schema,
         "description": "Each property describes the output of one command.",
         "properties": commands,
-        "definitions": generator.definitions(),
+        "definitions": definitions,
     })
 }
 
@@ -191,6 +205,30 @@ fn times_of_each_unit_become_rfc_3339() {
         json!([run.time, run.ended]),
         json!(["2026-12-31T03:00:00+01:00", "2026-12-31T02:00:05Z"])
     );
+}
+
+#[test]
+fn the_state_of_a_router_has_no_text() {
+    for (shown, expected) in [
+        ("serves", json!(["serves", null])),
+        ("closed: no middleware: a", json!(["closed", "no middleware: a"])),
+        ("not served: no rule", json!(["not-served", "no rule"])),
+    ] {
+        let row = json!({
+            "name": "a", "service": "web", "rule": "", "entry_points": [], "tls": false,
+            "ports": [], "implied": false, "middlewares": [], "state": shown,
+        });
+        let router = types::Router::from(&from_json(row));
+        assert_eq!(json!([router.state, router.reason]), expected);
+    }
+}
+
+#[test]
+fn an_address_that_the_history_does_not_store_is_empty() {
+    for (stored, expected) in [("0.0.0.0", ""), ("::", ""), ("10.0.0.4", "10.0.0.4")] {
+        let end = types::FlowEnd::from(&from_json(json!({"address": stored})));
+        assert_eq!(end.address, expected);
+    }
 }
 
 #[test]
