@@ -119,7 +119,10 @@ pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostS
     }
     // The value is always 0, because dashboards only count these series. cAdvisor also reports 0, unless it
     // is configured to count threads.
-    let mut states = text.gauge("container_tasks_state", "Not counted.");
+    let mut states = text.gauge(
+        "container_tasks_state",
+        "Always 0. Dashboards count these series.",
+    );
     for (labels, _) in &labeled {
         let mut labels = borrowed(labels);
         labels.push(("state", "running"));
@@ -163,10 +166,7 @@ pub fn node(text: &mut TextEncoder, id: &str, hostname: &str) {
 /// dashboards sum them across all targets.
 pub fn services(text: &mut TextEncoder, state: &ClusterState) {
     let services = swarm_summary::services(state);
-    let mut desired = text.gauge(
-        "swarm_service_desired_replicas",
-        "Tasks that the service shall have.",
-    );
+    let mut desired = text.gauge("swarm_service_desired_replicas", "Desired number of tasks.");
     for entry in &services {
         desired.add(&service_labels(entry.service), entry.status.desired_tasks);
     }
@@ -203,7 +203,7 @@ fn updates(text: &mut TextEncoder, services: &[ServiceTasks]) {
     }
     let mut family = text.gauge(
         "swarm_service_update_started_timestamp_seconds",
-        "When it started.",
+        "When the last update started.",
     );
     for (labels, update) in updated() {
         if let Some(at) = update.started_at {
@@ -212,7 +212,7 @@ fn updates(text: &mut TextEncoder, services: &[ServiceTasks]) {
     }
     let mut family = text.gauge(
         "swarm_service_update_completed_timestamp_seconds",
-        "When it ended.",
+        "When the last update ended.",
     );
     for (labels, update) in updated() {
         if let Some(at) = update.completed_at {

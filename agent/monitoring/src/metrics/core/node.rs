@@ -66,11 +66,8 @@ fn host(text: &mut TextEncoder, facts: &NodeMetrics) {
         .add(&[], host.cpus);
     text.counter("skep_node_cpu_seconds_total", "Time that processors were busy.")
         .add(&[], seconds(host.cpu));
-    text.gauge(
-        "skep_node_load1",
-        "Processes that run or want to, on average of a minute.",
-    )
-    .add(&[], host.load);
+    text.gauge("skep_node_load1", "The host's load average over one minute.")
+        .add(&[], host.load);
     for (name, help, value) in [
         ("skep_node_memory_bytes", "Memory of the host.", host.memory),
         (
@@ -94,7 +91,7 @@ fn host(text: &mut TextEncoder, facts: &NodeMetrics) {
     for (dir, disk) in &host.disks {
         sizes.add(&[("directory", dir)], disk.size);
     }
-    let help = "What is free where the agent or Docker keeps its files.";
+    let help = "Free space on the file system where the agent or Docker keeps its files.";
     let mut free = text.gauge("skep_node_filesystem_available_bytes", help);
     for (dir, disk) in &host.disks {
         free.add(&[("directory", dir)], disk.available);
@@ -225,12 +222,12 @@ fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
     let tables: Vec<_> = tables.collect();
     let mut used = text.gauge(
         "skep_flows",
-        "Connections to published ports and virtual IPs that the node knows.",
+        "Connections to published ports and virtual IPs in this node's flow tables.",
     );
     for (table, usage) in &tables {
         used.add(&[("table", table)], usage.used);
     }
-    let mut limits = text.gauge("skep_flows_limit", "Capacity of the table.");
+    let mut limits = text.gauge("skep_flows_limit", "Max number of connections in a flow table.");
     for (table, usage) in &tables {
         limits.add(&[("table", table)], usage.limit);
     }

@@ -35,15 +35,18 @@ pub fn write(text: &mut TextEncoder, host: &HostStats) {
         if let (Some(kilobytes), Some("kB")) = (value, fields.next()) {
             let name = name.replace('(', "_").replace(')', "");
             let name = format!("node_memory_{name}_bytes");
-            text.gauge(&name, "From /proc/meminfo.")
-                .add(&[], kilobytes * 1024);
+            text.gauge(
+                &name,
+                "A value of /proc/meminfo. Each size in that file has such a metric.",
+            )
+            .add(&[], kilobytes * 1024);
         }
     }
     for (name, load) in ["node_load1", "node_load5", "node_load15"]
         .into_iter()
         .zip(host.load.split(' '))
     {
-        text.gauge(name, "Processes that run or want to.").add(&[], load);
+        text.gauge(name, "The host's load average.").add(&[], load);
     }
     if let Some((size, free)) = host.root {
         // Use the mount point `/rootfs`, which is where an exporter in a container sees the host's root.
@@ -52,7 +55,7 @@ pub fn write(text: &mut TextEncoder, host: &HostStats) {
             ("node_filesystem_free_bytes", free),
             ("node_filesystem_avail_bytes", free),
         ] {
-            text.gauge(name, "Of the root file system.")
+            text.gauge(name, "Space on the root file system.")
                 .add(&[("mountpoint", "/rootfs")], value);
         }
     }
@@ -63,7 +66,7 @@ pub fn write(text: &mut TextEncoder, host: &HostStats) {
         ("node_network_transmit_bytes_total", |nic| nic.sent),
     ];
     for (name, value) in families {
-        let mut family = text.counter(name, "By network interface.");
+        let mut family = text.counter(name, "Bytes of one network interface.");
         for (nic, stats) in &host.interfaces {
             family.add(&[("device", nic)], value(stats));
         }
@@ -81,7 +84,10 @@ fn write_cpu_times(text: &mut TextEncoder, stat: &str) {
     const MODES: [&str; 8] = [
         "user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal",
     ];
-    let mut family = text.counter("node_cpu_seconds_total", "What processors did.");
+    let mut family = text.counter(
+        "node_cpu_seconds_total",
+        "Time that each processor spent in each mode.",
+    );
     for line in stat.lines() {
         let mut fields = line.split_ascii_whitespace();
         let number = fields.next().and_then(|name| name.strip_prefix("cpu"));
@@ -104,7 +110,7 @@ fn disks(text: &mut TextEncoder, disks: &BTreeMap<String, DiskStats>) {
         ("node_disk_writes_completed_total", |disk| disk.writes),
     ];
     for (name, value) in families {
-        let mut family = text.counter(name, "By disk.");
+        let mut family = text.counter(name, "Total of one disk since boot.");
         for (disk, stats) in disks {
             family.add(&[("device", disk)], value(stats));
         }

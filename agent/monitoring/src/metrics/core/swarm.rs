@@ -164,7 +164,7 @@ fn nodes(
 }
 
 fn services(text: &mut TextEncoder, services: &[ServiceTasks], failures: &TaskFailures) {
-    let help = "Tasks that the service shall have. Jobs and schedules (mode) end theirs.";
+    let help = "Desired number of tasks. Jobs and cron jobs have fewer running tasks when they are done.";
     let mut desired = text.gauge("skep_service_tasks_desired", help);
     for ServiceTasks { service, status, .. } in services {
         desired.add(&labels(service), status.desired_tasks);
@@ -256,22 +256,22 @@ fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &ManagerMetrics
         ),
         (
             "skep_raft_term",
-            "Rises with each election, by a large step. It should rarely change.",
+            "The Raft term. It rises by a large step with each election, and should rarely change.",
             log.term,
         ),
         (
             "skep_raft_last_index",
-            "The newest change that this manager has.",
+            "Index of the last entry in this manager's Raft log.",
             log.last,
         ),
         (
             "skep_raft_applied_index",
-            "The newest change that this manager works by.",
+            "Index of the last Raft log entry that this manager has applied.",
             log.applied,
         ),
         (
             "skep_raft_snapshot_index",
-            "The newest change in this manager's last snapshot.",
+            "Index of the last Raft log entry in this manager's snapshot.",
             log.snapshot,
         ),
     ] {
