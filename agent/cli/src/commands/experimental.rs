@@ -26,7 +26,7 @@ pub const FEATURES: &[Feature] = &[
     Feature {
         name: "direct paths",
         pages: &["guides/direct-paths.md"],
-        commands: &["net direct"],
+        commands: &["net direct", "test network --direct-paths"],
         labels: &["skep.network.direct"],
     },
     Feature {

@@ -1,6 +1,7 @@
 //! Checks the command line against the manual: generates `docs/reference/commands.md`, and parses every
 //! example. `UPDATE_GOLDEN=1` rewrites the page.
 
+mod drop_reference;
 mod grammar;
 mod json_reference;
 mod mentions;

@@ -37,7 +37,7 @@ pub struct BackupSelector {
     /// the time is in this host's zone [default: the newest backup]
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Take the backup with this id, even if it is from another node
+    /// Use the backup with this id, even if another node made it
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     backup: Option<String>,
 }

@@ -65,7 +65,7 @@ pub enum PasswordCommand {
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
     },
-    /// Add a new password, because the old one is lost
+    /// Add a new password to the repository. Use this if you have lost the old one
     Create,
 }
 
