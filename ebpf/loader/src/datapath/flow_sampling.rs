@@ -15,6 +15,7 @@ use super::{Datapath, DatapathError};
 use crate::core::map_contents::ip_address;
 use crate::io::program_loader;
 use crate::io::raw_map::from_bytes;
+use crate::io::test_run::run_on_each_cpu;
 use crate::io::typed_map::{ArrayMap, MapsError, TypedMap, is_absent};
 
 /// A sample of one connection's packets in one direction.
@@ -69,26 +70,21 @@ impl Datapath {
     /// # Errors
     /// When the kernel refuses the programs.
     pub fn watch(&mut self) -> Result<Watch, DatapathError> {
-        let mut programs: ProgramArray<MapData> = duplicate_handle(&self.object, SAMPLERS.name())?;
-        let mut samples: RingBuf<MapData> = duplicate_handle(&self.object, SAMPLES.name())?;
-        // Discard the unread samples of the previous watch.
-        while samples.next().is_some() {}
         let window = duplicate_handle(&self.object, SAMPLE_WINDOW.name())?;
-        let window: ArrayMap<u32> = TypedMap::new(SAMPLE_WINDOW, window);
-        program_loader::load_into_slot(&mut self.object, "sample_flow", SAMPLER_V4, &mut programs)?;
+        // If a later step fails, `watch` is dropped, which stops the sampling.
         let mut watch = Watch {
-            programs,
-            samples,
-            window,
+            programs: duplicate_handle(&self.object, SAMPLERS.name())?,
+            samples: duplicate_handle(&self.object, SAMPLES.name())?,
+            window: TypedMap::new(SAMPLE_WINDOW, window),
             alive_token: Arc::downgrade(&self.alive_token),
         };
-        // If a step fails from here on, `watch` is dropped, which stops the sampling.
-        program_loader::load_into_slot(
-            &mut self.object,
-            "sample_flow_v6",
-            SAMPLER_V6,
-            &mut watch.programs,
-        )?;
+        // Only the sampling programs clear a CPU's scratch data. So a CPU's first sample can mix several
+        // packets. Cause that sample now, and discard it with the unread samples of the previous watch.
+        for (name, slot) in [("sample_flow", SAMPLER_V4), ("sample_flow_v6", SAMPLER_V6)] {
+            let programs = &mut watch.programs;
+            program_loader::load_into_slot(&mut self.object, name, slot, programs, run_on_each_cpu)?;
+        }
+        watch.read(drop)?;
         Ok(watch)
     }
 }

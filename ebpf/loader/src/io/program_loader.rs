@@ -259,13 +259,14 @@ fn set_tail_call(object: &mut Ebpf, name: &'static str, slot: u32) -> Result<(),
     programs.set(slot, &program, 0).map_err(set)
 }
 
-/// Loads a program into a program array. The slot holds the only reference, so clearing it unloads the
-/// program.
+/// Loads a program into a program array, and calls `then` with it. Afterwards the slot holds the only
+/// reference, so clearing it unloads the program.
 pub fn load_into_slot(
     object: &mut Ebpf,
     name: &'static str,
     slot: u32,
     programs: &mut ProgramArray<MapData>,
+    then: impl FnOnce(&SchedClassifier) -> Result<(), ProgramError>,
 ) -> Result<(), ObjectError> {
     let failed = load_error(name);
     let program = classifier_mut(object, name)?;
@@ -276,8 +277,9 @@ pub fn load_into_slot(
             source,
         })
     });
+    let result = put.and_then(|()| then(program).map_err(failed));
     program.unload().map_err(failed)?;
-    put
+    result
 }
 
 /// A loaded program.

@@ -1,10 +1,12 @@
 //! Runs one packet through a loaded program without sending it anywhere, and reads what the program decided
-//! (BPF_PROG_TEST_RUN). Tests and measurements use this.
+//! (BPF_PROG_TEST_RUN). Tests, measurements and the start of flow sampling use this.
 
 use std::time::Duration;
 
 use aya::Ebpf;
-use aya::programs::{ProgramError, TestRun, TestRunOptions};
+use aya::programs::{ProgramError, SchedClassifier, TestRun, TestRunOptions};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 use skep_common::chain;
 use skep_ebpf_common::{DropReason, Outcome, Redirect};
 
@@ -119,4 +121,25 @@ pub fn run(
         bytes,
         duration: result.duration,
     })
+}
+
+/// Runs `program` on an empty frame, once on each CPU that the calling thread may use.
+pub fn run_on_each_cpu(program: &SchedClassifier) -> Result<(), ProgramError> {
+    let run_all = || {
+        let this_thread = Pid::from_raw(0);
+        let allowed = sched_getaffinity(this_thread).map_err(std::io::Error::from)?;
+        for cpu in (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true)) {
+            let mut only = CpuSet::new();
+            let moved = only.set(cpu).and_then(|()| sched_setaffinity(this_thread, &only));
+            moved.map_err(std::io::Error::from)?;
+            program.test_run(TestRunOptions {
+                data_in: Some(&[0; 64]),
+                ..TestRunOptions::default()
+            })?;
+        }
+        Ok(())
+    };
+    // The caller's thread must keep its affinity.
+    let joined = std::thread::scope(|scope| scope.spawn(run_all).join());
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

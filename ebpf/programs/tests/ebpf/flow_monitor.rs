@@ -127,6 +127,22 @@ fn monitor_sees_senders_receivers_and_reasons() {
     assert_eq!(read(&mut watch).len(), 1);
 }
 
+#[test]
+fn first_sample_has_nothing_of_an_earlier_packet() {
+    let mut lab = lab();
+    let local = lab.containers[0].endpoints[0].local;
+    let veth = local.expect("a local endpoint").ifindex;
+    let from_here = |to| container_frame(HERE, to, UDP, 80);
+    // Scratch data is per CPU, and the two packets of a round may run on different CPUs.
+    for _ in 0..5 {
+        send(&mut lab, Program::Container, veth, &from_here(VIP_HERE));
+        let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a watch");
+        send(&mut lab, Program::Container, veth, &from_here(FAR));
+        let tasks: Vec<_> = read(&mut watch).iter().map(|seen| seen.task).collect();
+        assert_eq!(tasks, [None]);
+    }
+}
+
 /// The reused programs use unpinned maps. The next agent must find those maps.
 #[test]
 fn monitor_works_with_reused_programs() {

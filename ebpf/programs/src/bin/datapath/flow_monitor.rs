@@ -149,7 +149,7 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
 }
 
 /// Clears the fields of `scratch` that the next packet may leave unset, so that its sample does not show this
-/// packet's values. Only the first samples of a `skep flows` run can still contain stale data.
+/// packet's values. The loader discards each CPU's first sample, for which nothing has cleared them.
 #[inline(always)]
 pub fn clear_sampled_fields<A: Family>(scratch: &mut Scratch<A>) {
     scratch.packet.headers.l4 = 0;
