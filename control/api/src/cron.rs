@@ -18,7 +18,9 @@ use crate::events::now;
 use crate::response::{ApiResult, bad_request, lookup, ok, read_skep_json, require_manager};
 use crate::swarm::set_labels;
 
-const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.schedule";
+fn no_schedule(reference: &str) -> String {
+    format!("service {reference} has no schedule: give it the label skep.cron.schedule")
+}
 
 /// `GET /skep/cron`
 pub async fn list(api: &Api) -> ApiResult {
@@ -84,7 +86,10 @@ pub async fn history(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     manager.barrier().await?;
     let (state, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
-    let status = service.cron.as_ref().ok_or_else(|| bad_request(NO_SCHEDULE))?;
+    let status = service
+        .cron
+        .as_ref()
+        .ok_or_else(|| bad_request(no_schedule(reference)))?;
     let settings = settings(&swarm_labels(&state), &service.spec.labels).ok();
     let runs = status.runs.iter().rev();
     ok(&runs
@@ -98,7 +103,7 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
     let (state, service) = lookup(&manager, |state| name_lookup::service(state, reference)).await?;
     if service.cron.is_none() {
-        return Err(bad_request(NO_SCHEDULE));
+        return Err(bad_request(no_schedule(reference)));
     }
     let settings = settings(&swarm_labels(&state), &service.spec.labels).map_err(bad_request)?;
     let concurrency = match settings.concurrency {

@@ -165,7 +165,7 @@ pub const LABELS: &[Label] = &[
     label("skep.gateway.access-log", &[Gateway], Keyword, &["json", "off", ""], "`off`",
         "Logs one line for each request"),
     label("skep.gateway.acme", &[Gateway, Secret, Config], Text, &[], "`false`",
-        "Where certificates are ordered: `true`, `staging`, `false` or a URL. Skep also marks what it got from that server"),
+        "Where certificates are ordered: `true`, `staging`, `false` or a URL. On a secret or a config, Skep sets it to the server that issued the certificate or the account"),
     label("skep.gateway.acme-ca", &[Gateway], Text, &[], "none",
         "A config with the root certificate of the ACME server"),
     label("skep.gateway.email", &[Gateway], Text, &[], "none",
