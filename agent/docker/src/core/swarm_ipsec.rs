@@ -8,9 +8,13 @@
 const MARK: &str = "0xd0c4e3/0xffffffff";
 /// The request id of Swarm's states and policies. It is the mark in decimal.
 const REQUEST_ID: &str = "13681891";
-/// How the two matches for a VXLAN network id begin. Swarm's older releases use `u32`, and newer ones `bpf`.
+/// How the `u32` match for a VXLAN network id begins. Engines before 24.0 use it if the kernel has it.
 const U32_PREFIX: &str = "0x0>>0x16&0x3c@0xc&0xffffff00=";
-const BPF_PREFIX: &str = "7,32 0 0 4294963252,7 0 0 0,64 0 0 4,116 0 0 8,21 1 0 ";
+/// How the `bpf` matches begin: the fallback of the Engines 20.10.24 to 23.0, and the match of later Engines.
+const BPF_PREFIXES: [&str; 2] = [
+    "6,177 0 0 0,64 0 0 12,84 0 0 4294967040,21 1 0 ",
+    "7,32 0 0 4294963252,7 0 0 0,64 0 0 4,116 0 0 8,21 1 0 ",
+];
 /// The table that replaces the rules if the Engine's firewall backend is nftables.
 const NFT_TABLE: &str = "docker-overlay";
 
@@ -88,9 +92,10 @@ impl<'a> VxlanRule<'a> {
             rest => (None, rest),
         };
         let (port, rest) = rest.strip_prefix(&["-m", "udp", "--dport"])?.split_first()?;
+        let is_swarms = |bytecode: &str| BPF_PREFIXES.iter().any(|prefix| bytecode.starts_with(prefix));
         let (id, target) = match rest {
             ["-m", "u32", "--u32", id, "-j", target @ ..] if id.starts_with(U32_PREFIX) => (id, target),
-            ["-m", "bpf", "--bytecode", id, "-j", target @ ..] if id.starts_with(BPF_PREFIX) => (id, target),
+            ["-m", "bpf", "--bytecode", id, "-j", target @ ..] if is_swarms(id) => (id, target),
             _ => return None,
         };
         Some(Self {

@@ -98,6 +98,7 @@ mod tests {
 
     const VARIABLES: &str = r#"
         u32='0>>22&0x3C@12&0xFFFFFF00=1048832'
+        old_bpf='6,177 0 0 0,64 0 0 12,84 0 0 4294967040,21 1 0 1049344,6 0 0 0,6 0 0 4294967295'
         bpf='7,32 0 0 4294963252,7 0 0 0,64 0 0 4,116 0 0 8,21 1 0 4098,6 0 0 0,6 0 0 4294967295'
         vxlan='-p udp --dport 4789' policy='-m policy --dir in --pol'"#;
     /// Entries that resemble Swarm's.
@@ -118,6 +119,9 @@ mod tests {
         iptables -A INPUT $policy ipsec $vxlan -m u32 --u32 "$u32" -j ACCEPT
         iptables -A INPUT $vxlan -m u32 --u32 "$u32" -j DROP
         iptables -I INPUT $policy none $vxlan -m u32 --u32 "$u32" -j DROP
+        iptables -t mangle -A OUTPUT $vxlan -m bpf --bytecode "$old_bpf" -j MARK --set-mark 13681891
+        iptables -A INPUT $policy ipsec $vxlan -m bpf --bytecode "$old_bpf" -j ACCEPT
+        iptables -I INPUT $policy none $vxlan -m bpf --bytecode "$old_bpf" -j DROP
         for program in iptables ip6tables; do
             $program -t mangle -A OUTPUT $vxlan -m bpf --bytecode "$bpf" -j MARK --set-mark 13681891
             $program -I INPUT $policy none $vxlan -m bpf --bytecode "$bpf" -j DROP
