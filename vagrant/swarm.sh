@@ -38,6 +38,10 @@ swarm_state() {
 	docker info --format '{{.Swarm.LocalNodeState}}' 2>/dev/null | grep -x -e active -e inactive
 }
 
+is_manager() {
+	[ "$(docker info --format '{{.Swarm.ControlAvailable}}')" = true ]
+}
+
 # The first machine gets a new host key whenever it is created, so there is no known key to compare with.
 fetch_token() {
 	timeout --foreground 30 ssh -n -i "$1" -o BatchMode=yes -o IdentitiesOnly=yes -o ConnectTimeout=5 -o LogLevel=error \
@@ -71,6 +75,7 @@ join_swarm() {
 		token=$(printf '%s\n' "$output" | grep '^SWMTKN-')
 		docker swarm join --advertise-addr "$own" --token "$token" "$first:2377"
 	fi
+	wait_for "this machine to be a manager (see: docker node promote)" is_manager
 	echo "This machine is a manager of the swarm."
 }
 

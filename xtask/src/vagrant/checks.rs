@@ -18,7 +18,7 @@ use crate::step;
 type Check = fn(&Testbed) -> Result<()>;
 
 /// Later checks use the service that `services::deploy` creates. The bond comes last, because it stays.
-const CHECKS: [(&str, Check); 11] = [
+const CHECKS: [(&str, Check); 12] = [
     ("two kernels in one swarm", services::kernels),
     ("deploy a task on each node", services::deploy),
     ("the routing mesh", services::mesh),
@@ -32,6 +32,7 @@ const CHECKS: [(&str, Check); 11] = [
         failures::update_during_boot,
     ),
     ("a reboot", failures::reboot),
+    ("a manager on each machine", failures::restore_managers),
     ("the failover of a bond", interfaces::bond),
 ];
 

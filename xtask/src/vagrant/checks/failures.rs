@@ -111,6 +111,14 @@ pub fn update_during_boot(testbed: &Testbed) -> Result<()> {
     Ok(())
 }
 
+/// Makes the last machine a manager again, if [`power_cut`] has demoted it. The Vagrantfile's provisioners need
+/// that after `--keep`.
+pub fn restore_managers(testbed: &Testbed) -> Result<()> {
+    let last = testbed.last();
+    testbed.first().docker_ok(&["node", "promote", &last.name])?;
+    eventually("the promotion", || last.docker_ok(&["node", "ls"]).map(drop))
+}
+
 /// Reboots the first manager. In a swarm of two, it is the only one.
 pub fn reboot(testbed: &Testbed) -> Result<()> {
     let first = testbed.first();
