@@ -122,8 +122,11 @@ fn build(home: &Path, kernels: &[Kernel]) -> Result<()> {
         fs::remove_dir_all(home).with_context(|| format!("remove {}", home.display()))?;
     }
     write(&home.join("box.sh"), BUILD_SCRIPT)?;
-    let mut shell = Command::new("sh");
-    shell.args(["box.sh", BOX_PATH]).args(modules).current_dir(home);
-    step::run_quiet("build a box", &mut shell)?;
+    // mmdebstrap mounts parts of this machine's /dev below `home`. Its processes and mounts must end with
+    // this command, because the next one removes `home`.
+    let mut shell = Command::new("unshare");
+    shell.args(["--pid", "--mount-proc", "--kill-child", "sh", "box.sh", BOX_PATH]);
+    shell.args(modules).current_dir(home);
+    step::run_quiet("build a box", &mut step::with_pdeathsig(&shell))?;
     write(&stamp, &wanted)
 }
