@@ -9,13 +9,14 @@ mod checks;
 mod guest;
 mod host;
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use skep_tests::runs::{self, Run};
 use skep_tests::swarm::Docker;
-use skep_tests::{images, testbox};
+use skep_tests::{command, images, testbox};
 
 use self::base_box::{BaseBox, NEWER_KERNEL, NEWER_MACHINE};
 use self::guest::Guest;
@@ -26,6 +27,7 @@ use crate::{package, step};
 
 /// The label of this command's runs (`skep_tests::runs`).
 const LABEL: &str = "vagrant";
+const LOCK: &str = "/run/skep-vagrant.lock";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -41,44 +43,27 @@ pub struct Options {
     /// Uses emulation and a box that is built here, even where KVM works.
     #[arg(long)]
     emulate: bool,
-    /// The number of machines [default: 3, or 2 if they are emulated on fewer than 4 cores]
-    #[arg(long, env = "SWARM_NODES", value_parser = clap::value_parser!(u8).range(2..=9))]
-    nodes: Option<u8>,
+    /// The number of machines [default: SWARM_NODES, else 3, or 2 if they are emulated on fewer than 4 cores]
+    #[arg(long, value_parser = parse_nodes)]
+    nodes: Option<usize>,
 }
 
 /// # Errors
 /// When the machines do not come up, or a check fails.
 pub fn run(options: &Options) -> Result<()> {
     require_root("a private libvirtd")?;
-    if options.down {
-        return down();
-    }
-    ensure!(
-        Architecture::NATIVE == Architecture::Amd64,
-        "the Vagrantfile needs an amd64 machine"
-    );
-    ensure!(
-        runs::list(LABEL).is_empty(),
-        "the machines of an earlier run are still there. Destroy them first: cargo xtask vagrant --down"
-    );
-    let deb = options.deb.as_deref().map(existing_file).transpose()?;
-    setup::run_only(Purpose::VAGRANT, false)?;
-    let package = deb.map_or_else(|| package::build(Architecture::NATIVE, false), Ok)?;
-    let testbox = step::timed("build skep-testbox", testbox::build)?;
-    let has_kvm = !options.emulate && has_kvm();
-    let cores = std::thread::available_parallelism()?.get();
-    let default_nodes = if has_kvm || cores >= 4 { 3 } else { 2 };
-    let settings = Settings {
-        base_box: step::timed("the box", || BaseBox::get(has_kvm))?,
-        has_kvm,
-        nodes: options.nodes.unwrap_or(default_nodes).into(),
-        package: std::path::absolute(package)?,
-        testbox: std::path::absolute(testbox)?,
-        outlives_command: options.keep,
-    };
+    let _lock = lock(Path::new(LOCK))?;
+    // This also removes what a killed command has left.
     let run = Run::begin(LABEL)?;
-    let result = step::timed("the testbed", || run_testbed(&run, &settings));
-    if !options.keep {
+    if options.down {
+        return down(&run).and(run.remove());
+    }
+    let (host, settings) = match start_host(&run, options) {
+        Ok(started) => started,
+        Err(error) => return Err::<(), _>(error).and(run.remove()),
+    };
+    let result = step::timed("the testbed", || run_testbed(&host, &settings));
+    if !(options.keep && host.has_machines()) {
         return result.and(run.remove());
     }
     run.keep()?;
@@ -89,23 +74,56 @@ pub fn run(options: &Options) -> Result<()> {
     result
 }
 
-fn run_testbed(run: &Run, settings: &Settings) -> Result<()> {
-    let host = step::timed("start libvirt", || Host::start(run, settings))?;
+/// Builds what the machines need, and starts libvirt.
+fn start_host(run: &Run, options: &Options) -> Result<(Host, Settings)> {
+    ensure!(
+        Architecture::NATIVE == Architecture::Amd64,
+        "the Vagrantfile needs an amd64 machine"
+    );
+    ensure!(
+        kept_runs(run).is_empty(),
+        "the machines of an earlier run are still there. Destroy them first: cargo xtask vagrant --down"
+    );
+    let nodes = match (options.nodes, std::env::var("SWARM_NODES")) {
+        (None, Ok(text)) => Some(parse_nodes(&text).context("SWARM_NODES")?),
+        (nodes, _) => nodes,
+    };
+    let deb = options.deb.as_deref().map(check_package).transpose()?;
+    remove_old_disks(run)?;
+    setup::run_only(Purpose::VAGRANT, false)?;
+    let package = deb.map_or_else(|| package::build(Architecture::NATIVE, false), Ok)?;
+    let testbox = step::timed("build skep-testbox", testbox::build)?;
+    let has_kvm = !options.emulate && has_kvm();
+    let cores = std::thread::available_parallelism()?.get();
+    let default_nodes = if has_kvm || cores >= 4 { 3 } else { 2 };
+    let settings = Settings {
+        base_box: step::timed("the box", || BaseBox::get(has_kvm))?,
+        has_kvm,
+        nodes: nodes.unwrap_or(default_nodes),
+        package: std::path::absolute(package)?,
+        testbox: std::path::absolute(testbox)?,
+        outlives_command: options.keep,
+    };
+    let host = step::timed("start libvirt", || Host::start(run, &settings))?;
+    Ok((host, settings))
+}
+
+fn run_testbed(host: &Host, settings: &Settings) -> Result<()> {
     let processor = if settings.has_kvm { "KVM" } else { "emulation" };
     step::timed(
         &format!("boot {} machines with {processor}", settings.nodes),
         || host.vagrant(&["up", "--no-provision", "--no-destroy-on-error"]),
     )
     .inspect_err(|_| {
-        println!(
-            "{}",
-            host.qemu_logs().unwrap_or_else(|error| format!("{error:#}"))
-        )
+        if host.has_machines() {
+            let logs = host.qemu_logs().unwrap_or_else(|error| format!("{error:#}"));
+            println!("{logs}");
+        }
     })?;
-    let guests = Guest::all(&host, settings.nodes)?;
-    let result = step::timed("provision", || provision(&host, &guests, settings))
-        .and_then(|()| checks::run(&host, &guests));
-    if result.is_err() {
+    let guests = Guest::all(host, settings.nodes)?;
+    let result = step::timed("provision", || provision(host, &guests, settings))
+        .and_then(|()| checks::run(host, &guests));
+    if result.is_err() && host.has_machines() {
         save_logs(&guests)?;
     }
     result?;
@@ -162,12 +180,13 @@ fn save_logs(guests: &[Guest]) -> Result<()> {
     Ok(())
 }
 
-fn down() -> Result<()> {
-    let runs = runs::list(LABEL);
-    for run in &runs {
-        runs::remove(run)?;
+fn down(run: &Run) -> Result<()> {
+    let kept = kept_runs(run);
+    for directory in &kept {
+        runs::remove(directory)?;
     }
-    let what = if runs.is_empty() {
+    remove_old_disks(run)?;
+    let what = if kept.is_empty() {
         "No machines were running."
     } else {
         "The machines are destroyed."
@@ -176,9 +195,55 @@ fn down() -> Result<()> {
     Ok(())
 }
 
-fn existing_file(path: &Path) -> Result<PathBuf> {
-    path.canonicalize()
-        .with_context(|| format!("--deb {}", path.display()))
+/// Keeps a second command from rebuilding the box or destroying the machines of this one. The lock lasts
+/// until the returned file is closed.
+fn lock(path: &Path) -> Result<File> {
+    let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            bail!("another `cargo xtask vagrant` is running. Wait for it, or interrupt it")
+        }
+        result => result.with_context(|| format!("lock {}", path.display()))?,
+    }
+    Ok(file)
+}
+
+/// The directories of all runs but `run`. They are kept ones, because this command has the lock.
+fn kept_runs(run: &Run) -> Vec<PathBuf> {
+    let mut directories = runs::list(LABEL);
+    directories.retain(|directory| *directory != run.directory);
+    directories
+}
+
+/// Removes the files of all runs. A reboot of this machine deletes the record of a run, but not its disks.
+fn remove_old_disks(run: &Run) -> Result<()> {
+    match run.data()?.parent().filter(|dir| dir.exists()) {
+        Some(dir) => fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display())),
+        None => Ok(()),
+    }
+}
+
+/// The checks need two machines, and the Vagrantfile allows nine.
+fn parse_nodes(text: &str) -> Result<usize> {
+    let nodes = text.parse().ok().filter(|nodes| (2..=9).contains(nodes));
+    nodes.with_context(|| format!("{text:?} is not a number from 2 to 9"))
+}
+
+/// Returns the absolute path. Otherwise, a wrong file would fail only after the machines have booted.
+fn check_package(path: &Path) -> Result<PathBuf> {
+    let what = || format!("--deb {}", path.display());
+    let path = path.canonicalize().with_context(what)?;
+    let mut dpkg = Command::new("dpkg-deb");
+    dpkg.args(["--show", "--showformat=${Package} for ${Architecture}"]);
+    let found = command::run(dpkg.arg(&path), host::TIMEOUT)?
+        .ok()
+        .with_context(what)?;
+    ensure!(
+        found == "skep for amd64",
+        "{}: this is {found}, not skep for amd64",
+        what()
+    );
+    Ok(path)
 }
 
 /// A sandbox can have /dev/kvm although its processor cannot run guests.
@@ -186,4 +251,47 @@ fn has_kvm() -> bool {
     let has_flag = |cpus: String| cpus.split_whitespace().any(|flag| flag == "vmx" || flag == "svm");
     fs::read_to_string("/proc/cpuinfo").is_ok_and(has_flag)
         && File::options().read(true).write(true).open("/dev/kvm").is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_command_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let _first = lock(&path).unwrap();
+        let error = lock(&path).unwrap_err().to_string();
+        assert!(error.contains("is running"), "{error}");
+    }
+
+    #[test]
+    fn the_number_of_machines_is_checked() {
+        let parsed = ["", "1", "2", "9", "10"].map(|text| parse_nodes(text).ok());
+        assert_eq!(parsed, [None, None, Some(2), Some(9), None]);
+    }
+
+    #[test]
+    #[ignore = "needs dpkg-deb"]
+    fn only_skeps_package_for_amd64_is_accepted() {
+        let dir = tempfile::tempdir().unwrap();
+        let control = dir.path().join("tree/DEBIAN/control");
+        let deb = dir.path().join("my package.deb");
+        let is_accepted = |name: &str, architecture: &str| {
+            let fields = format!("Package: {name}\nArchitecture: {architecture}\n");
+            package::write(
+                &control,
+                &(fields + "Version: 1\nMaintainer: a\nDescription: a\n"),
+            )
+            .unwrap();
+            let mut dpkg = Command::new("dpkg-deb");
+            dpkg.arg("--build").arg(dir.path().join("tree")).arg(&deb);
+            command::run(&mut dpkg, host::TIMEOUT).unwrap().ok().unwrap();
+            check_package(&deb).is_ok()
+        };
+        assert!(is_accepted("skep", "amd64"));
+        assert!(!is_accepted("skep", "arm64") && !is_accepted("hello", "amd64"));
+        assert!(check_package(&control).is_err() && check_package(dir.path()).is_err());
+    }
 }

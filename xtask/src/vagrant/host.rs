@@ -100,6 +100,15 @@ impl Host {
         Ok(host)
     }
 
+    /// Whether libvirt has a machine, running or not. False after Ctrl-C, which kills libvirtd.
+    pub fn has_machines(&self) -> bool {
+        self.machines().is_ok_and(|names| !names.is_empty())
+    }
+
+    fn machines(&self) -> Result<String> {
+        self.virsh(&["list", "--all", "--name"])
+    }
+
     /// Returns the logs of libvirt's qemu processes.
     pub fn qemu_logs(&self) -> Result<String> {
         let script = "tail --lines 50 /var/log/libvirt/qemu/*.log";
@@ -124,7 +133,7 @@ impl Host {
 
     pub fn destroy(&self) -> Result<()> {
         self.vagrant(&["destroy", "--force"])?;
-        let left = self.virsh(&["list", "--all", "--name"])?;
+        let left = self.machines()?;
         ensure!(left.is_empty(), "vagrant destroy has left {left}");
         Ok(())
     }
@@ -207,8 +216,12 @@ fn vagrant_script(space: &Namespaces, dir: &Path, settings: &Settings) -> Result
     ];
     if !settings.has_kvm {
         let defaults = [("SWARM_CPUS", 1), ("SWARM_TIMEOUT", TIMEOUT.as_secs())];
-        variables
-            .extend(defaults.map(|(name, value)| (name, std::env::var(name).unwrap_or(value.to_string()))));
+        variables.extend(defaults.map(|(name, value)| (name, value.to_string())));
+    }
+    // The user's values come last, so that they win. Without them, `vagrant reload` from another shell would
+    // resize a kept machine.
+    for name in ["SWARM_CPUS", "SWARM_MEMORY", "SWARM_TIMEOUT"] {
+        variables.extend(std::env::var(name).ok().map(|value| (name, value)));
     }
     let exports = variables
         .iter()
