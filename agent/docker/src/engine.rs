@@ -42,10 +42,11 @@ pub const DRIVER: &str = "skep";
 /// slow. It shrinks again when the Engine lists the tasks' containers quickly.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_READ_TIMEOUT: Duration = Duration::from_secs(40);
-/// Timeout of calls such as create and start, which involve the network driver and the disk.
+/// Timeout of calls such as start and remove, which involve the network driver and the disk.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the connection of a container's start stays open, also after [`WRITE_TIMEOUT`].
-const MAX_START_TIME: Duration = Duration::from_secs(600);
+/// How long the connection of a container's create or start stays open. Newer Engines cancel the call when
+/// its connection closes, so a host that is only slow would begin it again and again.
+const MAX_CALL_TIME: Duration = Duration::from_secs(600);
 /// Timeout of calls that reach volume plugins. The Engine retries each plugin that does not respond for 15 s
 /// (moby pkg/plugins/client.go), and may be doing so for another caller first.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -294,7 +295,7 @@ mod tests {
         let mut sink = tokio::io::sink();
         let mut closed = std::pin::pin!(tokio::io::copy(&mut stream, &mut sink));
         timeout(WRITE_TIMEOUT, &mut closed).await.unwrap_err();
-        timeout(MAX_START_TIME, closed).await.unwrap().unwrap();
+        timeout(MAX_CALL_TIME, closed).await.unwrap().unwrap();
     }
 
     #[tokio::test]

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::create::{self, CreateParams, label};
 use super::{
-    Engine, EngineError, MAX_START_TIME, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found,
+    Engine, EngineError, MAX_CALL_TIME, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found,
     with_timeout,
 };
 use crate::core::container::Container;
@@ -134,7 +134,8 @@ impl Engine {
         Ok(networks.map_or(0, |networks| networks.len()))
     }
 
-    /// Creates a task's container on all its networks. Returns its id.
+    /// Creates a task's container on all its networks. Returns its id. This can take minutes, because the
+    /// Engine copies the image's files into empty volumes.
     ///
     /// # Errors
     /// Fails if an Engine call fails. If the container cannot join a network, it is removed again.
@@ -144,7 +145,7 @@ impl Engine {
             .name(&params.name)
             .build();
         let call = docker.create_container(Some(options), params.body);
-        let id = with_timeout("create", &params.name, WRITE_TIMEOUT, call)
+        let id = with_timeout("create", &params.name, MAX_CALL_TIME, call)
             .await?
             .id;
         for (network, mut request) in params.connect {
@@ -203,10 +204,9 @@ impl Engine {
         result
     }
 
-    /// Starts a container. Succeeds if it already runs. The start goes on after a timeout: newer Engines
-    /// cancel it when the connection closes, so a host that is only slow would begin it again and again.
+    /// Starts a container. Succeeds if it already runs. The start goes on after a timeout.
     pub async fn start(&self, id: &str) -> Result<(), EngineError> {
-        let docker = self.client("start", id)?.with_timeout(MAX_START_TIME);
+        let docker = self.client("start", id)?.with_timeout(MAX_CALL_TIME);
         let container = id.to_string();
         let call = tokio::spawn(async move { docker.start_container(&container, None).await });
         let response = async { call.await.map_err(std::io::Error::from)? };

@@ -10,8 +10,31 @@ async fn lost_create_response_causes_no_duplicate_container() {
     let node = Node::start(&[]);
     node.engine.script().late.insert(CREATE.into());
     node.assign("web", Assigned, None);
-    node.reaches("web", Running, SEVERAL_LIST_INTERVALS * 2).await;
+    node.reaches("web", Running, Duration::from_secs(650)).await;
     assert_eq!(node.engine.changes(), [CREATE, START]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_create_that_takes_minutes_is_not_interrupted() {
+    let node = Node::start(&[]);
+    node.engine.script().held.insert(CREATE.into());
+    node.assign("web", Assigned, None);
+    sleep(Duration::from_secs(180)).await;
+    node.engine.script().held.clear();
+    node.reaches("web", Running, SHORT_TIMEOUT).await;
+    assert_eq!(node.engine.changes(), [CREATE, START]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_create_delays_the_shutdown_of_its_task_by_at_most_a_minute() {
+    let node = Node::start(&[]);
+    node.engine.script().held.insert(CREATE.into());
+    node.assign("web", Assigned, None);
+    sleep(SETTLE_TIME).await;
+    node.set_desired_state("web", TaskState::Shutdown);
+    node.reaches("web", TaskState::Shutdown, Duration::from_secs(65))
+        .await;
+    assert_eq!(node.engine.changes(), [CREATE]);
 }
 
 #[tokio::test(start_paused = true)]

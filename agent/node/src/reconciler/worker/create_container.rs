@@ -1,6 +1,8 @@
 //! Creates a task's container: prepares its volumes, writes its secrets and configs, and chooses its dynamic
 //! host ports. Adopts a container that an interrupted attempt has left behind.
 
+use std::time::Duration;
+
 use skep_common::blocking::blocking;
 use skep_docker::core::secret_files::{self, SecretFileError};
 use skep_docker::engine::create::{self, NodeContext, create_params, template_values};
@@ -13,6 +15,10 @@ use skep_template::spec::expand_spec;
 
 use super::{Outcome, Worker, reject_or_retry, rejected, retry};
 use crate::io::dynamic_ports;
+
+/// How long a create may delay a task that should stop. If the Engine still creates the container afterwards,
+/// the container never starts.
+const CANCEL_DELAY: Duration = Duration::from_secs(60);
 
 impl Worker {
     /// Creates the task's container, and returns its id.
@@ -49,7 +55,15 @@ impl Worker {
             .mark_data_elsewhere(mounts, &mut creation)
             .await
             .map_err(reject_or_retry)?;
-        match self.engine.create(creation).await {
+        let cancelled = async {
+            tokio::time::sleep(CANCEL_DELAY).await;
+            self.wait_until_cancelled(task_id).await;
+        };
+        let created = tokio::select! {
+            created = self.engine.create(creation) => created,
+            () = cancelled => return Err(Outcome::Inspect(task.name(&desired.node_id))),
+        };
+        match created {
             Err(error) if error.status() == Some(409) => {
                 self.handle_name_conflict(&task, desired, error).await
             }
