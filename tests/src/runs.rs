@@ -145,8 +145,10 @@ impl Run {
 
     /// Ends everything and removes it.
     pub fn remove(&self) -> Result<()> {
+        // The run is forgotten last, so that a signal does not end the process in the middle of the removal.
+        let removed = remove(&self.directory);
         forget(&self.directory);
-        remove(&self.directory)
+        removed
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Record) -> T) -> Result<T> {
@@ -336,9 +338,10 @@ fn remove_on_signal(directory: &Path) {
         std::thread::spawn(move || {
             if let Some(signal) = signals.forever().next() {
                 eprintln!("\nsignal {signal}: removing the cluster");
-                let runs = ON_SIGNAL.lock().clone();
-                for run in runs {
-                    if let Err(error) = remove(&run) {
+                // The lock is never released, so that no other thread ends its run and exits first.
+                let runs = ON_SIGNAL.lock();
+                for run in runs.iter() {
+                    if let Err(error) = remove(run) {
                         eprintln!("{error:#}");
                     }
                 }
