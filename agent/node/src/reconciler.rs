@@ -152,6 +152,7 @@ impl Reconciler {
             may_have_builtin_images: Mutex::new(true),
             gateway: setup.gateway,
             calls: TaskTracker::new(),
+            slow_creates: parking_lot::Mutex::default(),
         };
         let worker = Arc::new(worker);
         Reconciler {

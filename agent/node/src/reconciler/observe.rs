@@ -16,9 +16,14 @@ use crate::core::container_list::{needs_inspection, without_inspection};
 impl Reconciler {
     pub(super) async fn relist(&mut self) -> Result<(), EngineError> {
         self.needs_network_cleanup = true;
+        let slow_creates = self.worker.slow_creates.lock().clone();
+        for task_id in &slow_creates {
+            self.report_start_error(task_id, "the Docker Engine is still creating the container");
+        }
         // The Engine lists containers even if containerd hangs. The query of its version needs containerd, but
         // starts several programs, so it runs only while something is stuck.
-        if self.supervisor.has_missed_exits() || !self.observed.retry_at.is_empty() {
+        let has_stuck_task = !self.observed.retry_at.is_empty() || !slow_creates.is_empty();
+        if has_stuck_task || self.supervisor.has_missed_exits() {
             let query = self.worker.engine.negotiate();
             self.supervisor.during(&mut self.observed, query).await?;
         }

@@ -72,6 +72,8 @@ pub struct Worker {
     /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup
     /// misses no container.
     pub calls: TaskTracker,
+    /// The tasks whose container the Engine has been creating for a long time.
+    pub slow_creates: parking_lot::Mutex<BTreeSet<TaskId>>,
 }
 
 impl Worker {

@@ -15,13 +15,16 @@ async fn lost_create_response_causes_no_duplicate_container() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_create_that_takes_minutes_is_not_interrupted() {
+async fn a_create_that_takes_minutes_is_reported_and_not_interrupted() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(CREATE.into());
     node.assign("web", Assigned, None);
     sleep(Duration::from_secs(180)).await;
+    let status = node.reaches("web", TaskState::Preparing, SHORT_TIMEOUT).await;
+    assert_eq!(status.err, "the Docker Engine is still creating the container");
+    assert!(node.engine.count("GET /version") > 1, "containerd is checked");
     node.engine.script().held.clear();
-    node.reaches("web", Running, SHORT_TIMEOUT).await;
+    assert_eq!(node.reaches("web", Running, SHORT_TIMEOUT).await.err, "");
     assert_eq!(node.engine.changes(), [CREATE, START]);
 }
 

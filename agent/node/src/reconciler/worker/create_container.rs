@@ -16,9 +16,9 @@ use skep_template::spec::expand_spec;
 use super::{Outcome, Worker, reject_or_retry, rejected, retry};
 use crate::io::dynamic_ports;
 
-/// How long a create may delay a task that should stop. If the Engine still creates the container afterwards,
-/// the container never starts.
-const CANCEL_DELAY: Duration = Duration::from_secs(60);
+/// After this time, a create is reported as slow, and no longer delays a task that should stop. If the Engine
+/// still creates that task's container, the container never starts.
+const SLOW_CREATE: Duration = Duration::from_secs(60);
 
 impl Worker {
     /// Creates the task's container, and returns its id.
@@ -56,18 +56,21 @@ impl Worker {
             .await
             .map_err(reject_or_retry)?;
         let cancelled = async {
-            tokio::time::sleep(CANCEL_DELAY).await;
+            tokio::time::sleep(SLOW_CREATE).await;
+            self.slow_creates.lock().insert(task_id.clone());
             self.wait_until_cancelled(task_id).await;
         };
         let created = tokio::select! {
-            created = self.engine.create(creation) => created,
-            () = cancelled => return Err(Outcome::Inspect(task.name(&desired.node_id))),
+            created = self.engine.create(creation) => Some(created),
+            () = cancelled => None,
         };
+        self.slow_creates.lock().remove(task_id);
         match created {
-            Err(error) if error.status() == Some(409) => {
+            None => Err(Outcome::Inspect(task.name(&desired.node_id))),
+            Some(Err(error)) if error.status() == Some(409) => {
                 self.handle_name_conflict(&task, desired, error).await
             }
-            created => created.map_err(reject_or_retry),
+            Some(created) => created.map_err(reject_or_retry),
         }
     }
 
