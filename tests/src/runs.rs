@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Once};
@@ -337,12 +338,14 @@ fn remove_on_signal(directory: &Path) {
         };
         std::thread::spawn(move || {
             if let Some(signal) = signals.forever().next() {
-                eprintln!("\nsignal {signal}: removing the cluster");
+                // `eprintln!` would panic if the terminal or the pipe is gone.
+                let say = |text: String| drop(writeln!(std::io::stderr(), "{text}"));
+                say(format!("\nsignal {signal}: removing the cluster"));
                 // The lock is never released, so that no other thread ends its run and exits first.
                 let runs = ON_SIGNAL.lock();
                 for run in runs.iter() {
                     if let Err(error) = remove(run) {
-                        eprintln!("{error:#}");
+                        say(format!("{error:#}"));
                     }
                 }
                 std::process::exit(128 + signal);
