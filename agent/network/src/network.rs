@@ -386,7 +386,10 @@ impl Network {
             address_reconciler.stop(remove).await;
         }
         let stop = |reply| ReconcilerRequest::Stop(StopRequest { remove, reply });
-        errors.extend(self.request(stop).await?);
+        let stopped = self.request(stop).await;
+        // The next network needs the probes' port, even if a request still holds this handle.
+        self.probes.probe.stop().await;
+        errors.extend(stopped?);
         if let Some(dns) = self.dns.lock().await.take() {
             dns.stop().await;
         }

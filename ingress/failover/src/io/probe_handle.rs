@@ -17,7 +17,7 @@ use crate::core::probe_spec::ProbeSpec;
 use crate::io::callbacks::Sink;
 use crate::io::clock;
 use crate::io::echo::EchoSocket;
-use crate::io::probe_loop::{Outputs, Prober};
+use crate::io::probe_loop::{Mode, Outputs, Prober};
 use crate::io::udp_socket::Sockets;
 
 /// The default UDP port. It is Swarm's gossip port, which firewalls already allow.
@@ -59,8 +59,7 @@ pub struct Probe {
     pub path_faults: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
     self_index: u32,
     local_addr: SocketAddr,
-    /// Sending `true` hands over all addresses. Dropping the sender stops the thread.
-    stopping: Option<watch::Sender<bool>>,
+    mode: watch::Sender<Mode>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -73,9 +72,10 @@ impl Probe {
     /// Hands all addresses to their next owners before a planned stop, and stops claiming new ones. Returns
     /// when this node holds none, or at the deadline.
     pub async fn hand_over_all(&self, deadline: Duration) {
-        if let Some(stopping) = &self.stopping {
-            stopping.send_replace(true);
+        if *self.mode.borrow() == Mode::Stop {
+            return;
         }
+        self.mode.send_replace(Mode::HandOver);
         let self_index = self.self_index;
         let mut statuses = self.lease_statuses.clone();
         let free = statuses.wait_for(|all| all.values().all(|status| status.holder != Some(self_index)));
@@ -83,11 +83,17 @@ impl Probe {
             warn!("not every address was handed over in time");
         }
     }
+
+    /// Stops the probes without notifying the peers. Returns when their port is free.
+    pub async fn stop(&self) {
+        self.mode.send_replace(Mode::Stop);
+        self.mode.closed().await;
+    }
 }
 
 impl Drop for Probe {
     fn drop(&mut self) {
-        self.stopping = None;
+        self.mode.send_replace(Mode::Stop);
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -112,7 +118,7 @@ pub fn start(
     let now = clock::monotonic().map_err(ProbeError::Clock)?;
     // The boot ID must not be 0, and 63 random bits are enough.
     let boot = rand::random::<u64>() | 1;
-    let (stopping, stop) = watch::channel(false);
+    let (mode, mode_receiver) = watch::channel(Mode::Run);
     let outputs = Outputs::default();
     let mut probe = Probe {
         alive: outputs.alive.subscribe(),
@@ -124,7 +130,7 @@ pub fn start(
         path_faults: outputs.path_faults.subscribe(),
         self_index: config.self_index,
         local_addr,
-        stopping: Some(stopping),
+        mode,
         thread: None,
     };
     let echo_socket =
@@ -136,7 +142,7 @@ pub fn start(
         .map_err(ProbeError::Thread)?;
     let thread = thread::Builder::new()
         .name("probe".to_string())
-        .spawn(move || runtime.block_on(prober.run(sockets, spec, stop)))
+        .spawn(move || runtime.block_on(prober.run(sockets, spec, mode_receiver)))
         .map_err(ProbeError::Thread)?;
     probe.thread = Some(thread);
     Ok(probe)

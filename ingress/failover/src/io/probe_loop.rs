@@ -34,6 +34,15 @@ const RTT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often path faults are published.
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What the handle requests of the loop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Run,
+    /// Hand over all addresses, and claim no new ones.
+    HandOver,
+    Stop,
+}
+
 /// The channels on which the results are published.
 #[derive(Default)]
 pub struct Outputs {
@@ -124,12 +133,12 @@ impl Prober {
         }
     }
 
-    /// Runs until the sender of `stop` is gone.
+    /// Runs until `mode` is [`Mode::Stop`] or has no sender. Drops `mode` after the sockets.
     pub async fn run(
         mut self,
         sockets: Sockets,
         mut spec: watch::Receiver<Arc<ProbeSpec>>,
-        mut stop: watch::Receiver<bool>,
+        mut mode: watch::Receiver<Mode>,
     ) {
         match thread_priority::raise() {
             thread_priority::Class::Ordinary(error) => {
@@ -158,9 +167,10 @@ impl Prober {
                     is_spec_open = changed.is_ok();
                     is_new = is_spec_open;
                 }
-                changed = stop.changed() => match changed {
-                    Ok(()) => self.node.stop(),
-                    Err(_) => return,
+                changed = mode.changed() => match (changed, *mode.borrow()) {
+                    (Err(_), _) | (_, Mode::Stop) => return,
+                    (_, Mode::HandOver) => self.node.stop(),
+                    (_, Mode::Run) => {}
                 },
                 () = tokio::time::sleep(due) => {}
                 ready = socket.urgent_arrival(), if pause.is_zero() => if let Err(error) = ready {

@@ -167,3 +167,19 @@ async fn keys_change_while_probes_run() {
     cluster.until(1, &[]).await;
     cluster.until_alive(3, &[1, 2]).await;
 }
+
+#[tokio::test]
+async fn a_stop_frees_the_port_while_the_handle_still_exists() {
+    let cluster = cluster(&[(1, [7; 32])]);
+    let old = &cluster.probes[&1];
+    let start_again = || {
+        let config = ProbeConfig {
+            bind: old.local_addr(),
+            self_index: 1,
+        };
+        start(config, cluster.watched[&1].subscribe(), Box::new(NoopSink))
+    };
+    assert!(matches!(start_again(), Err(ProbeError::Bind { .. })));
+    old.stop().await;
+    start_again().unwrap();
+}
