@@ -34,7 +34,7 @@ const RTT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often path faults are published.
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the handle requests of the loop.
+/// The mode of the probe loop. The `Probe` handle sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Run,

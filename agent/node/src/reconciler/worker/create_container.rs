@@ -16,8 +16,8 @@ use skep_template::spec::expand_spec;
 use super::{Outcome, Worker, reject_or_retry, rejected, retry};
 use crate::io::dynamic_ports;
 
-/// After this time, a create is reported as slow, and no longer delays a task that should stop. If the Engine
-/// still creates that task's container, the container never starts.
+/// A create that takes longer than this is reported as slow, and is abandoned if its task should stop. The
+/// Engine may finish an abandoned create, but that container never starts.
 const SLOW_CREATE: Duration = Duration::from_secs(60);
 
 impl Worker {
