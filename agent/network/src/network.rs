@@ -318,13 +318,16 @@ impl Network {
     }
 
     /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the
-    /// local network.
+    /// local network. The work continues if the future is dropped, and [`Self::stop`] waits for it before it
+    /// removes the local networks.
     ///
     /// # Errors
     /// When the Engine is down, or a local network overlaps this one (the error names it). See
     /// [`NetworkError::is_transient`].
     pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
-        self.local_networks.ensure(network).await
+        let (local_networks, network) = (self.local_networks.clone(), network.clone());
+        let ensured = tokio::spawn(async move { local_networks.ensure(&network).await }).await;
+        ensured.map_err(|_| NetworkError::Stopped)?
     }
 
     /// Removes the local Docker networks that no container uses and that the managers no longer assign to

@@ -291,8 +291,8 @@ impl Member {
     pub async fn stop(self, remove: bool) -> Vec<String> {
         let quiesced = self.quiesce().await;
         let mut errors = Vec::new();
-        // Take the network out of its channel, because a task's step can outlive the membership. The step's
-        // receiver would keep the tunnel's namespace alive, and with it the ports of WireGuard.
+        // Take the network out of its channel, because an API request can outlive the membership. Its receiver
+        // would keep the tunnel's namespace alive, and with it the ports of WireGuard.
         match quiesced.channels.network.send_replace(None) {
             Some(network) => errors.extend(network.stop(remove).await.err().map(|e| chain(&e))),
             // The network may have started partly, or be left from an earlier run.

@@ -12,6 +12,7 @@
 //! `reconciler/supervisor.rs` then watches the containers' processes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::data_dirs::Store;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::core::engine_outage::EXIT_CHECK_INTERVAL;
@@ -67,7 +68,7 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 /// because its volume's server is down.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the shutdown waits for Engine calls that are in flight.
+/// How long the shutdown waits for Engine calls that are in flight, and then for the cancelled actions.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reconciler's dependencies.
@@ -79,11 +80,6 @@ pub struct Setup {
     pub channels: Channels,
 }
 
-struct ActionResult {
-    task_id: TaskId,
-    outcome: Outcome,
-}
-
 struct Reconciler {
     desired: watch::Receiver<DesiredState>,
     worker: Arc<Worker>,
@@ -92,7 +88,8 @@ struct Reconciler {
     supervisor: Supervisor,
     backoffs: BTreeMap<TaskId, Backoff>,
     started: Instant,
-    results: (mpsc::Sender<ActionResult>, mpsc::Receiver<ActionResult>),
+    /// The actions in flight. Each returns its task and its outcome.
+    actions: JoinSet<(TaskId, Outcome)>,
     /// The tasks for which files may have been created on this host.
     tasks_with_files: BTreeSet<TaskId>,
     /// The background scan of the disk for tasks that have files. It may be slow, and at most one runs at a
@@ -109,24 +106,23 @@ fn parallel_starts() -> usize {
     cores.max(2) * 2
 }
 
-/// Runs until shutdown. Containers keep running afterwards.
+/// Runs until shutdown. Containers keep running afterwards, but no action does: an action would write to the
+/// volumes and files of a node that has left its swarm, or would race with the next reconciler.
 pub async fn run(setup: Setup) {
-    let reconciler = Reconciler::new(setup);
+    let mut reconciler = Reconciler::new(setup);
     let shutdown = reconciler.worker.channels.shutdown.clone();
-    let calls = reconciler.worker.calls.clone();
     // Cancelled volume downloads are cleaned up in a separate task, because the disk may hang.
     let worker = reconciler.worker.clone();
     let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
-    tokio::select! {
-        () = reconciler.run_forever() => {}
-        () = shutdown.cancelled() => {}
-    }
+    shutdown.run_until_cancelled(reconciler.run_forever()).await;
+    let calls = &reconciler.worker.calls;
     calls.close();
-    if tokio::time::timeout(SHUTDOWN_TIMEOUT, calls.wait())
-        .await
-        .is_err()
-    {
+    if timeout(SHUTDOWN_TIMEOUT, calls.wait()).await.is_err() {
         tracing::warn!("the Engine is still creating or starting containers");
+    }
+    let cancelled = reconciler.actions.shutdown();
+    if timeout(SHUTDOWN_TIMEOUT, cancelled).await.is_err() {
+        tracing::warn!("an action of a task is still waiting for the disk");
     }
 }
 
@@ -163,16 +159,14 @@ impl Reconciler {
             observed: Observed::default(),
             backoffs: BTreeMap::new(),
             started: Instant::now(),
-            // Each running action sends one result. If the queue is full, the sender waits, and no result is
-            // lost.
-            results: mpsc::channel(1024),
+            actions: JoinSet::new(),
             tasks_with_files: BTreeSet::new(),
             file_scan: JoinSet::new(),
             needs_network_cleanup: true,
         }
     }
 
-    async fn run_forever(mut self) {
+    async fn run_forever(&mut self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         loop {
             match self.attach_to_engine().await {
@@ -250,8 +244,9 @@ impl Reconciler {
                     self.needs_network_cleanup = true;
                     Ok(())
                 }
-                Some(finished) = self.results.1.recv() => {
-                    self.handle_result(finished);
+                Some(finished) = self.actions.join_next() => {
+                    let (task_id, outcome) = finished.unwrap_or_else(|panic| resume_unwind(panic.into_panic()));
+                    self.handle_outcome(task_id, outcome);
                     Ok(())
                 }
                 Some(results) = self.inspections.next() => self.handle_inspections(results).await,
@@ -324,18 +319,12 @@ impl Reconciler {
             self.tasks_with_files.insert(task_id.clone());
         }
         let worker = self.worker.clone();
-        let results = self.results.0.clone();
         let desired = desired.clone();
-        tokio::spawn(async move {
-            let outcome = worker.perform(action, &desired).await;
-            if results.send(ActionResult { task_id, outcome }).await.is_err() {
-                tracing::debug!("an action finished after the reconciler stopped");
-            }
-        });
+        self.actions
+            .spawn(async move { (task_id, worker.perform(action, &desired).await) });
     }
 
-    fn handle_result(&mut self, finished: ActionResult) {
-        let ActionResult { task_id, outcome } = finished;
+    fn handle_outcome(&mut self, task_id: TaskId, outcome: Outcome) {
         self.observed.busy.remove(&task_id);
         match outcome {
             Outcome::Inspect(container_id) => {

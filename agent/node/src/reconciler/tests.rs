@@ -11,7 +11,7 @@ use skep_model::TaskState::{Assigned, Failed, Running, Starting};
 use skep_model::{Assignments, TaskAssignment, TaskStatus};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::*;
 use crate::state::MemberChannels;

@@ -120,6 +120,25 @@ async fn shutdown_abandons_hung_start_and_stops_no_container() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_action_outlives_the_reconciler() {
+    for hung in ["POST /images/create", CREATE, START] {
+        let node = Node::start(&[]);
+        node.engine.script().held.insert(hung.into());
+        node.assign("web", Assigned, None);
+        node.edit("web", |task| task.spec.container.image = "local".into());
+        sleep(SETTLE_TIME).await;
+        assert_eq!(node.engine.count(hung), 1);
+        // Each action holds the worker, and so one of these receivers.
+        assert_ne!(node.channels.network.receiver_count(), 0);
+        node.channels.shutdown.cancel();
+        while !node.has_ended() {
+            sleep(SETTLE_TIME).await;
+        }
+        assert_eq!(node.channels.network.receiver_count(), 0, "{hung}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn container_that_lacks_a_network_is_not_started() {
     let node = Node::start(&[]);
     node.engine.script().set("partial", "created", "create");

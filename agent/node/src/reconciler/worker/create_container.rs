@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use skep_common::blocking::blocking;
+use skep_common::blocking::in_place;
 use skep_docker::core::secret_files::{self, SecretFileError};
 use skep_docker::engine::create::{self, NodeContext, create_params, template_values};
 use skep_docker::engine::{EngineError, builtin_images};
@@ -39,7 +39,7 @@ impl Worker {
         let _call = self.track_call()?;
         let mut context = self.base_context(desired);
         self.add_networks(&mut context, &task, desired).await?;
-        context.files = self.write_secrets_and_configs(&task, desired, &context).await?;
+        context.files = self.write_secrets_and_configs(&task, desired, &context)?;
         let chosen = dynamic_ports::allocate(&mut task.ports)
             .map_err(|error| rejected(format!("choose a free host port: {error}")))?
             .map(|ports| (create::label::DYNAMIC_PORTS.to_string(), ports));
@@ -127,7 +127,7 @@ impl Worker {
     }
 
     /// Writes the task's secrets and configs where the container can read them.
-    async fn write_secrets_and_configs(
+    fn write_secrets_and_configs(
         &self,
         task: &TaskAssignment,
         desired: &DesiredState,
@@ -145,10 +145,7 @@ impl Worker {
             }
             Err(error) => return Err(rejected(error.to_string())),
         };
-        let files = self.files.clone();
-        let task_id = task.id.clone();
-        let remap = self.engine.remap();
-        let placed = blocking(move || files.write(&task_id, &written, remap)).await;
+        let placed = in_place(|| self.files.write(&task.id, &written, self.engine.remap()));
         placed.map_err(|error| rejected(chain(&error)))
     }
 }
