@@ -44,6 +44,8 @@ use scratch::Scratch;
 /// How often the leader checks for backups that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long a leave waits for [`remove_leftovers`]. A volume's disk may hang.
+const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The max length of a report's text. The managers reject long reports.
 const MAX_REPORT_CHARS: usize = 1500;
 
@@ -116,6 +118,28 @@ async fn sweep(store: &Store, assignments: Arc<Assignments>) -> Result<(), Volum
     Ok(())
 }
 
+/// Removes the copies of volumes and the test containers that interrupted backups and restores have left. A
+/// node that leaves its swarm calls this before it deletes the state directory, which lists them.
+///
+/// # Errors
+/// Something may be left. The text says why.
+pub async fn remove_leftovers(store: &Store) -> Result<(), String> {
+    let remove = async {
+        for scratch in Scratch::list_for_volumes(&store.state_dir)? {
+            scratch.clear().await?;
+        }
+        sweep(store, Arc::default()).await
+    };
+    let removed = tokio::time::timeout(LEFTOVER_TIMEOUT, remove).await;
+    let removed = removed.unwrap_or_else(|_| Err(VolumeError::transient("timed out")));
+    removed.map_err(|error| {
+        format!(
+            "remove the .skep-* directories of backups and restores: {}",
+            error.text
+        )
+    })
+}
+
 async fn run_job(job: Job) {
     let requested = job.assignment().job;
     let id = &requested.id;
@@ -159,8 +183,35 @@ async fn prune(job: &Job) -> Result<String, VolumeError> {
 
 #[cfg(test)]
 mod tests {
+    use skep_common::disk;
+    use skep_docker::engine::Engine;
+
     use super::*;
     use crate::test_timeline::{Timeline, assign};
+
+    #[tokio::test]
+    async fn a_leave_removes_copies_unless_a_test_container_may_use_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store {
+            engine: Engine::new(dir.path().join("no-engine")),
+            state_dir: dir.path().join("state"),
+        };
+        let volume = dir.path().join("db");
+        let live = volume.join("_data");
+        std::fs::create_dir_all(&live).unwrap();
+        let volumes = [("db".to_string(), live.clone())];
+
+        let download = Scratch::for_volume(&store.state_dir, "db");
+        download.begin(&volumes).await.unwrap();
+        remove_leftovers(&store).await.unwrap();
+        assert_eq!(disk::list(&volume).unwrap(), [live]);
+
+        let job = Scratch::for_job(&store.state_dir, &"job".into());
+        let copies = job.begin(&volumes).await.unwrap();
+        let error = remove_leftovers(&store).await.unwrap_err();
+        assert!(error.contains("skep-volume-test-job"), "{error}");
+        assert!(copies[0].dir.exists());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn jobs_wait_for_the_managers_and_a_failed_sweep_is_retried() {

@@ -12,6 +12,8 @@ use skep_docker::engine::create::label;
 use skep_host::error_format::chain;
 use skep_host::io::process_memory;
 use skep_manager::state_dir;
+use skep_volume::backups;
+use skep_volume::local::data_dirs::Store;
 use tokio::task::JoinSet;
 
 use super::damaged_state::mark_leave;
@@ -67,7 +69,7 @@ impl Daemon {
         drop(channels);
         let mut errors = self.clear_task_files();
         errors.extend(quiesced.stop(true).await);
-        let left = self.finish_leave(errors, removed);
+        let left = self.finish_leave(errors, removed).await;
         process_memory::trim();
         let Err(advice) = notified else { return left };
         tracing::warn!("{advice}");
@@ -93,7 +95,7 @@ impl Daemon {
                 .iter()
                 .map(|e| chain(e)),
         );
-        self.finish_leave(errors, removed)
+        self.finish_leave(errors, removed).await
     }
 
     /// Removes the files of all tasks. Returns the errors as texts.
@@ -105,8 +107,12 @@ impl Daemon {
     /// Deletes the stored state, as the last step. If containers of the swarm may still run here, the leave
     /// is incomplete. The node then reports the incomplete leave, even after a restart, until the user
     /// repeats the command.
-    fn finish_leave(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
-        errors.extend(in_place(|| wipe(&self.context.state_dir, removed.is_ok())));
+    async fn finish_leave(
+        &self,
+        mut errors: Vec<String>,
+        removed: Result<(), String>,
+    ) -> Result<(), ApiError> {
+        errors.extend(wipe(&self.context.engine, &self.context.state_dir, removed.is_ok()).await);
         for failure in errors {
             tracing::warn!(error = failure, "leave");
         }
@@ -199,9 +205,20 @@ pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> Re
     }
 }
 
+/// Deletes the node's state, and what interrupted backups and restores have left. Returns the errors as texts.
+pub(super) async fn wipe(engine: &Engine, state_dir: &Path, has_left: bool) -> Vec<String> {
+    let store = Store {
+        engine: engine.clone(),
+        state_dir: state_dir.to_path_buf(),
+    };
+    let mut errors = Vec::from_iter(backups::remove_leftovers(&store).await.err());
+    errors.extend(in_place(|| empty_state_dir(state_dir, has_left)));
+    errors
+}
+
 /// Deletes everything in the state directory except the driver's directory. Deletes the leave marker last,
 /// and only if `has_left`.
-pub(super) fn wipe(state_dir: &Path, has_left: bool) -> Vec<String> {
+fn empty_state_dir(state_dir: &Path, has_left: bool) -> Vec<String> {
     let entries = match std::fs::read_dir(state_dir) {
         Ok(entries) => entries,
         Err(failure) => return vec![format!("read {}: {failure}", state_dir.display())],
@@ -245,9 +262,9 @@ mod tests {
             names
         };
         // An operator must check what still runs.
-        assert_eq!(wipe(dir.path(), false), Vec::<String>::new());
+        assert_eq!(empty_state_dir(dir.path(), false), Vec::<String>::new());
         assert_eq!(left(), [DRIVER_DIR, state_dir::MARKER_FILE]);
-        assert_eq!(wipe(dir.path(), true), Vec::<String>::new());
+        assert_eq!(empty_state_dir(dir.path(), true), Vec::<String>::new());
         assert_eq!(left(), [DRIVER_DIR]);
     }
 

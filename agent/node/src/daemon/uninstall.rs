@@ -114,7 +114,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     let mut errors: Vec<String> = files.iter().map(|failure| chain(failure)).collect();
     let leftover = NetworkCleanup {
         driver,
-        engine,
+        engine: engine.clone(),
         state_dir: options.state_dir.clone(),
         run_dir: options.socket.parent().unwrap_or(&options.run_dir).to_path_buf(),
         pin_dir: options.pin_dir.clone(),
@@ -127,7 +127,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     );
     let forwarding = port_forwarding::forwarder::remove(&options.state_dir).await;
     errors.extend(forwarding.err().map(|failure| format!("{failure:#}")));
-    errors.extend(wipe(&options.state_dir, true));
+    errors.extend(wipe(&engine, &options.state_dir, true).await);
     for error in errors {
         say_error!("not removed: {error}");
     }
