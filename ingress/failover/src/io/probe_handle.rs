@@ -72,10 +72,7 @@ impl Probe {
     /// Hands all addresses to their next owners before a planned stop, and stops claiming new ones. Returns
     /// when this node holds none, or at the deadline.
     pub async fn hand_over_all(&self, deadline: Duration) {
-        if *self.mode.borrow() == Mode::Stop {
-            return;
-        }
-        self.mode.send_replace(Mode::HandOver);
+        self.mode.send_modify(|mode| *mode = Mode::HandOver.max(*mode));
         let self_index = self.self_index;
         let mut statuses = self.lease_statuses.clone();
         let free = statuses.wait_for(|all| all.values().all(|status| status.holder != Some(self_index)));

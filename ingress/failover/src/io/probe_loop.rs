@@ -34,8 +34,8 @@ const RTT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often path faults are published.
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The mode of the probe loop. The `Probe` handle sets it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The mode of the probe loop. The `Probe` handle sets it. The mode only increases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
     Run,
     /// Hand over all addresses, and claim no new ones.
