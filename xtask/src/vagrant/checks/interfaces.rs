@@ -114,7 +114,9 @@ pub fn bond(testbed: &Testbed) -> Result<()> {
     ))?;
     check_through(testbed, first, "eth1")?;
     host.virsh(&["domif-setlink", &first.name, &mac, "down"])?;
-    check_through(testbed, first, "eth2")
+    check_through(testbed, first, "eth2")?;
+    // With `--keep`, the machine needs `eth1` after a reboot, which removes the bond.
+    host.virsh(&["domif-setlink", &first.name, &mac, "up"]).map(drop)
 }
 
 /// Waits until `interface` is the active one of the bond, and the mesh and the overlay work through it.
