@@ -406,7 +406,7 @@ impl Node {
         network::set_port(&self.switch, &self.name, false)
     }
 
-    /// Puts the cable back.
+    /// Puts the cable back. The kernel activates the link in the background, so the next packets may be lost.
     pub fn heal(&self) -> Result<()> {
         network::set_port(&self.switch, &self.name, true)
     }

@@ -2,15 +2,18 @@
 //! killed. A run must leave nothing behind.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::arp_watcher::{ArpClaim, ArpWatcher, longest_overlap_ms};
+use skep_tests::namespaces::Namespaces;
+use skep_tests::network::OUTSIDE_ADDRESS;
 use skep_tests::router::{self, Router};
 use skep_tests::suite::{self, gate};
-use skep_tests::{Cluster, Node, SessionKind, swarm, until};
+use skep_tests::{Cluster, Node, SessionKind, command, swarm, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -36,6 +39,10 @@ fn main() -> ExitCode {
             gate(
                 "a_node_cut_behind_its_port_keeps_its_carrier",
                 a_node_cut_behind_its_port_keeps_its_carrier,
+            ),
+            gate(
+                "isolated_nodes_reach_only_the_others",
+                isolated_nodes_reach_only_the_others,
             ),
             gate(
                 "sessions_survive_and_measure_a_pause",
@@ -108,67 +115,61 @@ fn nodes_have_separate_hostnames_and_files(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn reachable(cluster: &Cluster, address: &str) -> Result<bool> {
-    Ok(cluster
-        .client
-        .exec(&["busybox", "ping", "-c", "1", "-W", "1", address])?
-        .success())
+/// Sends one echo request, and returns whether the reply came within a second.
+fn ping(from: &Namespaces, to: Ipv4Addr) -> Result<bool> {
+    let mut ping = from.command("busybox");
+    ping.args(["ping", "-c", "1", "-W", "1", &to.to_string()]);
+    Ok(command::run(&mut ping, TIMEOUT)?.success())
+}
+
+/// Repeats [`ping`] until a reply comes. One request may be lost after a link comes up: the kernel activates
+/// the link in the background (net/core/link_watch.c), and repeats an ARP request only after a second.
+fn wait_for_reply(from: &Namespaces, to: Ipv4Addr) -> Result<()> {
+    let what = format!("a reply from {to} to {}", from.name());
+    until(&what, TIMEOUT, || Ok(ping(from, to)?.then_some(()))).map(drop)
 }
 
 fn the_client_sees_the_nodes(cluster: &Cluster) -> Result<()> {
     for node in &cluster.nodes {
-        ensure!(
-            reachable(cluster, &node.address().to_string())?,
-            "{}",
-            node.name()
-        );
-        let outside = node.exec(&[
-            "busybox",
-            "ping",
-            "-c",
-            "1",
-            "-W",
-            "1",
-            &skep_tests::network::OUTSIDE_ADDRESS.to_string(),
-        ])?;
-        ensure!(outside.success(), "{outside}");
+        wait_for_reply(cluster.client.space(), node.address())?;
+        wait_for_reply(&*node.space()?, OUTSIDE_ADDRESS)?;
     }
     Ok(())
 }
 
 fn a_cut_node_is_unreachable_until_healed(cluster: &Cluster) -> Result<()> {
-    let address = cluster.node(2).address().to_string();
-    cluster.node(2).cut()?;
-    ensure!(!reachable(cluster, &address)?);
-    cluster.node(2).heal()?;
-    until("node2 responds", TIMEOUT, || {
-        Ok(reachable(cluster, &address)?.then_some(()))
-    })?;
-    Ok(())
+    let node = cluster.node(2);
+    node.cut()?;
+    ensure!(!ping(cluster.client.space(), node.address())?);
+    node.heal()?;
+    wait_for_reply(cluster.client.space(), node.address())
 }
 
 fn a_node_cut_behind_its_port_keeps_its_carrier(cluster: &Cluster) -> Result<()> {
-    let first = cluster.node(1);
-    let second = cluster.node(2);
-    let carrier = |node: &Node| node.exec(&["cat", "/sys/class/net/eth0/carrier"])?.ok();
-    let address = second.address().to_string();
-    second.cut_keeping_carrier()?;
-    ensure!(!reachable(cluster, &address)? && carrier(second)? == "1");
-    second.heal_keeping_carrier()?;
-    ensure!(reachable(cluster, &address)?);
-    second.cut()?;
-    ensure!(carrier(second)? == "0");
-    second.heal()?;
-    // The two nodes are isolated from each other, but not from the others.
-    let ping = || first.exec(&["busybox", "ping", "-c", "1", "-W", "1", &address]);
-    ensure!(ping()?.success());
+    let client = cluster.client.space();
+    let node = cluster.node(2);
+    let carrier = || node.exec(&["cat", "/sys/class/net/eth0/carrier"])?.ok();
+    node.cut_keeping_carrier()?;
+    ensure!(!ping(client, node.address())? && carrier()? == "1");
+    node.heal_keeping_carrier()?;
+    wait_for_reply(client, node.address())?;
+    node.cut()?;
+    ensure!(carrier()? == "0");
+    node.heal()?;
+    wait_for_reply(client, node.address())
+}
+
+fn isolated_nodes_reach_only_the_others(cluster: &Cluster) -> Result<()> {
+    let [first, second] = [1, 2].map(|number| cluster.node(number));
+    let from = first.space()?;
+    wait_for_reply(&from, second.address())?;
     first.set_isolated(true)?;
     second.set_isolated(true)?;
-    ensure!(!ping()?.success() && reachable(cluster, &address)?);
+    ensure!(!ping(&from, second.address())?);
+    wait_for_reply(cluster.client.space(), second.address())?;
     first.set_isolated(false)?;
     second.set_isolated(false)?;
-    ensure!(ping()?.success());
-    Ok(())
+    wait_for_reply(&from, second.address())
 }
 
 fn sessions_survive_and_measure_a_pause(cluster: &Cluster) -> Result<()> {
@@ -289,11 +290,11 @@ fn killed_node_restarts_with_its_disk(cluster: &Cluster) -> Result<()> {
     ensure!(dockerd.is_alive());
     node.kill()?;
     ensure!(!node.is_alive() && !dockerd.is_alive());
-    ensure!(!reachable(cluster, &node.address().to_string())?);
+    ensure!(!ping(cluster.client.space(), node.address())?);
     node.start()?;
     let state = node.docker_ok(&["ps", "-a", "--format", "{{.Names}} {{.State}}"])?;
     ensure!(state == "old exited", "{state}");
-    ensure!(reachable(cluster, &node.address().to_string())?);
+    wait_for_reply(cluster.client.space(), node.address())?;
     node.docker_ok(&["rm", "old"]).map(drop)
 }
 
