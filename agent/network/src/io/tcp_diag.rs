@@ -62,7 +62,9 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn connections_of_both_families_have_their_byte_counts() {
-        let script = "ip address add 192.0.2.1 dev lo; ip address add 2001:db8::1 dev lo nodad";
+        // The kernel adds the route to an IPv6 address in the background, even with `nodad`.
+        let script = "ip address add 192.0.2.1 dev lo; ip address add 2001:db8::1 dev lo nodad
+            until ip -6 route show table local | grep -q 2001:db8::1; do sleep 0.01; done";
         let connections = test_namespace::run(script, || {
             let _sockets = ["192.0.2.1:80", "[2001:db8::1]:80"].map(|address| {
                 let listener = TcpListener::bind(address).unwrap();

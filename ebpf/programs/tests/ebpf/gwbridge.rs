@@ -32,6 +32,12 @@ fn lab() -> Lab {
     space.ip("address add 172.18.0.1/16 dev docker_gwbridge");
     space.ip("link add skep-br0 up master docker_gwbridge type veth peer name skep-br1");
     space.ip("link set skep-br1 up");
+    // The kernel activates the port and then the bridge in the background. Until then, both drop packets.
+    // A bridge that has never lost its carrier keeps the state UNKNOWN.
+    let show = |link: &str| command(&format!("ip -n {} link show {link}", space.name));
+    wait_until("the bridge forwards", || {
+        show("skep-br0").contains("state UP") && !show("docker_gwbridge").contains("state DOWN")
+    });
     space.ip(&format!(
         "neighbour add {MESH} lladdr {NEXT_HOP_MAC} dev docker_gwbridge"
     ));

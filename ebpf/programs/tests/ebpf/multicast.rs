@@ -13,7 +13,7 @@ use crate::lab::Lab;
 use crate::netns::NetNs;
 use crate::packets::{Frame, UDP};
 use crate::single_packets::container_frame;
-use crate::workloads::{APP, INGRESS, IO_TIMEOUT, app, ingress};
+use crate::workloads::{APP, INGRESS, IO_TIMEOUT, app, ingress, wait_until};
 
 const PORT: u16 = 5353;
 const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
@@ -74,16 +74,6 @@ fn add_container(lab: &mut Lab, node: usize, vni: u32) -> usize {
         space.run(|| UdpSocket::bind(own)).is_ok()
     });
     container
-}
-
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    for _ in 0..500 {
-        if is_done() {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    panic!("timed out waiting until {what}");
 }
 
 /// Returns a socket of the address family of `to`. The port 0 means any port.

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use nix::sched::{CloneFlags, setns};
 
-/// Runs a command that has to succeed.
-pub fn command(line: &str) {
+/// Runs a command that has to succeed, and returns its standard output.
+pub fn command(line: &str) -> String {
     let mut words = line.split_whitespace();
     let output = Command::new(words.next().expect("a program"))
         .args(words)
@@ -17,6 +17,7 @@ pub fn command(line: &str) {
         "{line}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// A network namespace that is removed on drop.

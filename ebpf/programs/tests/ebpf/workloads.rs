@@ -20,6 +20,17 @@ pub const APP: u32 = 4097;
 pub const INGRESS: u32 = 4096;
 pub const IO_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Polls `is_done` for ten seconds, and then panics.
+pub fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+    for _ in 0..500 {
+        if is_done() {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    panic!("timed out waiting until {what}");
+}
+
 pub fn app(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 1, last)
 }
