@@ -233,7 +233,13 @@ impl Node {
         bind(data.join("skep"), "/var/lib/skep")?;
         bind(etc.join("docker"), "/etc/docker")?;
         for file in ["hostname", "hosts", "resolv.conf"] {
-            bind(etc.join(file), &format!("/etc/{file}"))?;
+            // A machine may lack the file, and must not get a directory in its place.
+            if Path::new("/etc").join(file).symlink_metadata().is_ok() {
+                arguments.extend([
+                    "--bind".to_string(),
+                    format!("{}/{file}:/etc/{file}", etc.display()),
+                ]);
+            }
         }
         Namespaces::start(
             &self.settings.testbox,

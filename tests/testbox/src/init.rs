@@ -7,7 +7,7 @@
 
 use std::fs;
 use std::io::{ErrorKind, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -31,6 +31,7 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     if let Some(run) = arguments.value("--run") {
         new_sys()?;
         new_run(Path::new(run))?;
+        create_link_target(Path::new("/etc/resolv.conf"))?;
     }
     for pair in arguments.values("--bind") {
         let (from, to) = pair
@@ -123,4 +124,21 @@ fn new_run(run: &Path) -> Result<(), String> {
     }
     bind(&run.display().to_string(), &format!("{STAGING_DIR}/skep"))?;
     replace("/run")
+}
+
+/// Creates an empty file if `link` leads into the new /run, as resolv.conf does with systemd-resolved.
+fn create_link_target(link: &Path) -> Result<(), String> {
+    /// The kernel's limit (path_resolution(7)).
+    const MAX_LINKS: usize = 40;
+    let follow = |path: &PathBuf| Some(path.parent()?.join(fs::read_link(path).ok()?));
+    let links = std::iter::successors(Some(link.into()), follow);
+    let target = links.take(MAX_LINKS).last().unwrap_or_default();
+    let existing = target.ancestors().find_map(|path| path.canonicalize().ok());
+    if let Some(directory) = target.parent()
+        && existing.is_some_and(|path| path.starts_with("/run"))
+    {
+        make_directory(directory)?;
+        write(&target.to_string_lossy(), "")?;
+    }
+    Ok(())
 }

@@ -158,10 +158,8 @@ fn private_files(run: &Run, dir: &Path) -> Result<Vec<&'static str>> {
 /// Connects the namespaces to the internet through a user-space network stack, which changes nothing in the
 /// machine's own network.
 fn start_uplink(space: &Namespaces) -> Result<Process> {
-    // With systemd-resolved, /etc/resolv.conf links into /run, which is empty here.
     let script = format!(
-        "target=$(readlink -m /etc/resolv.conf); echo nameserver {UPLINK_NAME_SERVER} >/run/resolv.conf; \
-         [ -e $target ] || install -D /dev/null $target; mount --bind /run/resolv.conf $target"
+        "echo nameserver {UPLINK_NAME_SERVER} >/run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf"
     );
     command::run(space.command("sh").args(["-ec", &script]), TIMEOUT)?.ok()?;
     let mut slirp = Command::new("slirp4netns");
