@@ -5,7 +5,7 @@ tree=$1 own=$2 name=$3 network=$4 group=$5 memory=$6 cgroup_v2=$7
 
 # A cgroup of the run, so that nothing is left when the run is removed.
 for hierarchy in /sys/fs/cgroup/*/ /sys/fs/cgroup/; do
-  [ -e "$hierarchy/cgroup.procs" ] || continue
+  [ -e "$hierarchy/cgroup.procs" ] && mountpoint -q "$hierarchy" || continue
   mkdir -p "$hierarchy/$group/$name"
   if [ -e "$hierarchy/cpuset.cpus" ]; then
     for level in "$group" "$group/$name"; do
