@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, SystemTime};
@@ -67,12 +68,13 @@ impl Reply {
     }
 }
 
-/// Returns the failed requests that the node's death at `killed` (Unix time in ms) does not explain, and the
-/// number of requests that were in flight then. A connection to a task on a dying node cannot be saved, only
-/// ended.
-pub fn failed_after(replies: &[Reply], killed: u128) -> (Vec<&Reply>, usize) {
-    let under_way =
-        |reply: &&Reply| reply.unix_ms <= killed && reply.unix_ms as f64 + reply.ms >= killed as f64;
+/// Returns the failed requests that a node's death does not explain, and the number of requests that were in
+/// flight then. The node died at some moment of `death` (Unix time in ms). A connection to a task on a dying
+/// node cannot be saved, only ended.
+pub fn failed_after<'a>(replies: &'a [Reply], death: &RangeInclusive<u128>) -> (Vec<&'a Reply>, usize) {
+    let under_way = |reply: &&Reply| {
+        reply.unix_ms <= *death.end() && reply.unix_ms as f64 + reply.ms >= *death.start() as f64
+    };
     let (ended, failed): (Vec<&Reply>, Vec<&Reply>) =
         replies.iter().filter(|reply| !reply.ok).partition(under_way);
     (failed, ended.len())
@@ -292,7 +294,8 @@ mod tests {
             failed(1000, "reset"),
             failed(1001, "refused"),
         ];
-        let (after, ended) = failed_after(&replies, 1000);
+        assert!(failed_after(&replies, &(0..=100_000)).0.is_empty());
+        let (after, ended) = failed_after(&replies, &(1000..=1000));
         let after: Vec<u128> = after.iter().map(|reply| reply.unix_ms).collect();
         assert_eq!((after, ended), (vec![900, 1001], 2));
     }

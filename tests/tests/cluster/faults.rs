@@ -168,8 +168,7 @@ fn killed_node_fails_no_request(cluster: &Cluster) -> Result<()> {
         )?);
     }
     std::thread::sleep(Duration::from_secs(1));
-    cluster.node(3).kill_now()?;
-    let killed = client::unix_ms();
+    let death = cluster.node(3).kill_now()?..=client::unix_ms();
     let ((), moved) = until("six tasks on two nodes", DEFAULT_TIMEOUT, || {
         Ok((swarm::containers(cluster, "web")?.len() == 6).then_some(()))
     })?;
@@ -179,7 +178,7 @@ fn killed_node_fails_no_request(cluster: &Cluster) -> Result<()> {
     std::thread::sleep(Duration::from_secs(1));
     for load in loads {
         let replies = load.stop()?;
-        let (failed, ended) = client::failed_after(&replies, killed);
+        let (failed, ended) = client::failed_after(&replies, &death);
         ensure!(failed.is_empty(), "{failed:?}");
         // A task that the machine has paused for two seconds has about 17 requests under way.
         ensure!(ended < 50, "{ended} requests under way at the kill");

@@ -6,8 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
@@ -238,8 +236,8 @@ fn kill_node(demo: &DemoRunner<'_>) -> Result<String> {
     let pid = victim.space()?.init().pid;
     println!("\n# kill -9 {pid}        (the first process of node3, and with it all others)");
     let killed = Instant::now();
-    kill(Pid::from_raw(pid), Signal::SIGKILL)?;
-    let killed_ms = client::unix_ms();
+    let killed_ms = victim.kill_now()?;
+    let death = killed_ms..=client::unix_ms();
     let ((), moved) = until("six tasks on the two nodes that are left", WAIT_TIMEOUT, || {
         Ok((swarm::containers(demo.cluster, "web")?.len() == 6).then_some(()))
     })?;
@@ -258,7 +256,7 @@ fn kill_node(demo: &DemoRunner<'_>) -> Result<String> {
     let mut lost = 0;
     for (name, load) in loads {
         let replies = load.stop()?;
-        let (failed, ended) = client::failed_after(&replies, killed_ms);
+        let (failed, ended) = client::failed_after(&replies, &death);
         ensure!(replies.iter().any(|reply| reply.ok), "no response through {name}");
         ensure!(
             demo.is_smoke || failed.is_empty(),
