@@ -2,11 +2,13 @@
 //! timings.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use skep_tests::command::{self, Output, quote};
 use skep_tests::{Cluster, Node};
 
@@ -88,8 +90,12 @@ impl<'a> DemoRunner<'a> {
     pub fn docker(&self, node: &Node, arguments: &[&str]) -> Result<String> {
         let quoted: Vec<String> = arguments.iter().map(|word| quote(word)).collect();
         println!("\n{}$ docker {}", node.name(), quoted.join(" "));
+        // Through a pipe, Docker prints a line for each change of each task, and for each tick of a countdown.
+        let printed = Mutex::new(BTreeSet::new());
         let output = command::run_showing(&mut node.docker_command(arguments), COMMAND_TIMEOUT, &|line| {
-            println!("{line}")
+            if should_print(line, &mut printed.lock()) {
+                println!("{line}");
+            }
         })?;
         output.ok()
     }
@@ -155,5 +161,44 @@ impl<'a> DemoRunner<'a> {
             );
         }
         println!();
+    }
+}
+
+/// Of Docker's progress, accepts each total once, and the start of the countdown. Accepts all other lines.
+fn should_print(line: &str, printed: &mut BTreeSet<String>) -> bool {
+    let is_slot = |id: &str| id.contains('/') && id.split('/').all(|number| number.parse::<u32>().is_ok());
+    match line.split_once(':') {
+        Some(("overall progress", total)) => printed.insert(total.into()),
+        Some(("verify", text)) => printed.insert(text.replace(char::is_numeric, "")),
+        Some((id, _)) => !is_slot(id),
+        None => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_totals_of_dockers_progress_are_printed() {
+        let mut printed = BTreeSet::new();
+        for (line, expected) in [
+            ("overall progress: 0 out of 2 tasks", true),
+            ("1/2: starting", false),
+            ("overall progress: 0 out of 2 tasks", false),
+            ("overall progress: 2 out of 2 tasks", true),
+            (
+                "verify: Waiting 5 seconds to verify that tasks are stable...",
+                true,
+            ),
+            (
+                "verify: Waiting 4 seconds to verify that tasks are stable...",
+                false,
+            ),
+            ("verify: Service converged", true),
+            ("web   replicated   2/2   skep-test:latest", true),
+        ] {
+            assert_eq!(should_print(line, &mut printed), expected, "{line}");
+        }
     }
 }
