@@ -113,13 +113,10 @@ impl Server {
         let keys = json!([{"accessKey": "admin", "secretKey": item("").secret_key}]);
         let config = json!({"identities": [{"name": "admin", "credentials": keys, "actions": ["Admin"]}]});
         fs::write(dir.join("s3.json"), config.to_string()).unwrap();
-        // A test program is in `debug/deps` of the target directory.
-        let installed = std::env::current_exe()
-            .unwrap()
-            .ancestors()
-            .nth(3)
-            .unwrap()
-            .join("seaweedfs/bin/weed");
+        // The depth of a test program in the target directory depends on cargo's version.
+        let program = std::env::current_exe().unwrap();
+        let mut candidates = program.ancestors().map(|dir| dir.join("seaweedfs/bin/weed"));
+        let installed = candidates.find(|path| path.exists()).unwrap_or("weed".into());
         let mut command = Command::new(std::env::var_os("SKEP_WEED").map_or(installed, PathBuf::from));
         command.args([
             "mini",
