@@ -25,6 +25,8 @@ pub fn unpack(packages: &[&str], architecture: &str, tree: &Path) -> Result<Path
     fs::create_dir_all(tree).with_context(|| format!("create {}", tree.display()))?;
     let mut mmdebstrap = Command::new("mmdebstrap");
     mmdebstrap.args(["--quiet", "--variant=extract", "--architectures", architecture]);
+    // This mode needs no root.
+    mmdebstrap.arg("--mode=chrootless");
     // base-files has the link /lib64, by which the kernel finds the linker.
     mmdebstrap.arg(format!("--include={},base-files", packages.join(",")));
     // A mirror may be some weeks behind.

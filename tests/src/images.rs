@@ -10,26 +10,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::node::Node;
-use crate::{command, target_dir};
-
-const BUSYBOX: &str = "/bin/busybox";
+use crate::{command, programs, target_dir};
 
 /// Returns the path of the image archive. Rebuilds the archive if busybox or `testbox` has changed.
 pub fn archive(testbox: &Path) -> Result<PathBuf> {
     /// The threads of a process share the directory in which the archive is made.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _guard = ONE_AT_A_TIME.lock();
-    if !Path::new(BUSYBOX).exists() {
-        bail!("{BUSYBOX} is missing: run `cargo xtask setup` (package busybox-static)");
-    }
     let directory = target_dir().join("images");
     let archive = directory.join("images.tar");
-    if [Path::new(BUSYBOX), testbox]
+    if [programs::find("busybox")?.as_path(), testbox]
         .iter()
         .all(|source| is_newer(&archive, source))
     {
@@ -120,8 +115,9 @@ fn base_files(root: &Path) -> Result<()> {
         fs::create_dir_all(root.join(directory))?;
     }
     fs::set_permissions(root.join("tmp"), fs::Permissions::from_mode(0o1777))?;
-    fs::copy(BUSYBOX, root.join("bin/busybox"))?;
-    let applets = command::run(Command::new(BUSYBOX).arg("--list"), Duration::from_secs(10))?.ok()?;
+    let busybox = programs::find("busybox")?;
+    fs::copy(&busybox, root.join("bin/busybox"))?;
+    let applets = command::run(Command::new(busybox).arg("--list"), Duration::from_secs(10))?.ok()?;
     for applet in applets.lines().filter(|name| *name != "busybox") {
         symlink("busybox", root.join("bin").join(applet)).with_context(|| format!("applet {applet}"))?;
     }

@@ -23,6 +23,7 @@
 //! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`]
 //!   chooses the nodes' dockerd, and [`docker_nftables`] adds the rules of its nftables backend.
 //!   [`systemd_resolved`] runs that server on a node. [`ipvs`] prepares nodes for Docker's routing mesh.
+//!   [`programs`] finds installed and unpacked programs.
 
 pub mod acme;
 pub mod arp_watcher;
@@ -44,6 +45,7 @@ pub mod network;
 pub mod newest_nft;
 pub mod node;
 pub mod pause;
+pub mod programs;
 pub mod prometheus;
 pub mod registry;
 pub mod router;

@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
 
+use crate::programs;
 use crate::runs::Process;
 
 /// Mount, network, UTS and PID namespaces.
@@ -101,6 +102,8 @@ impl Namespaces {
             "--pid",
             "--",
         ]);
+        // Without xtask, PATH lacks the unpacked programs.
+        command.envs(std::env::join_paths(programs::search_path()).map(|path| ("PATH", path)));
         command.arg(program);
         command
     }

@@ -2,6 +2,7 @@
 //! selects the distribution. mmdebstrap creates the file system once, in `target/machines`.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -32,10 +33,13 @@ pub fn make() -> Result<PathBuf> {
     let tree = directory.join("tree");
     let note = directory.join("packages");
     let wanted = format!("{PACKAGES}{more}\n");
-    if fs::read_to_string(&note).is_ok_and(|built| built == wanted) {
+    // xtask gives the files in the target directory to its user. Such a tree cannot boot.
+    let has_owners = fs::metadata(&tree).is_ok_and(|tree| tree.uid() == 0);
+    if has_owners && fs::read_to_string(&note).is_ok_and(|built| built == wanted) {
         return tree.canonicalize().context("the tree");
     }
     if tree.exists() {
+        fs::write(&note, "").with_context(|| format!("write {}", note.display()))?;
         fs::remove_dir_all(&tree).with_context(|| format!("remove {}", tree.display()))?;
     }
     fs::create_dir_all(&directory).with_context(|| format!("make {}", directory.display()))?;
