@@ -88,6 +88,12 @@ impl Architecture {
         let mut all = Self::ALL.into_iter();
         all.find(|one| header.starts_with(b"\x7fELF") && one.elf_machine() == machine)
     }
+
+    /// The LD_LIBRARY_PATH for Debian packages that are unpacked in `tree`.
+    pub fn library_path(self, tree: &Path) -> String {
+        let (tree, machine) = (tree.display(), self.machine_name());
+        format!("{tree}/usr/lib/{machine}-linux-gnu:{tree}/lib/{machine}-linux-gnu:{tree}/usr/lib")
+    }
 }
 
 /// A compiled program of any architecture.

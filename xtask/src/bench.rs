@@ -29,7 +29,6 @@ use anyhow::{Context, Result};
 use skep_tests::{Cluster, Node, swarm, until};
 
 pub use self::agent::Agent;
-use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 const REPLICAS: usize = 6;
@@ -39,9 +38,7 @@ const BPF_STATS_SYSCTL: &str = "/proc/sys/kernel/bpf_stats_enabled";
 
 /// Starts three nodes, runs the measurements and prints the results.
 pub fn run(agent: &Agent) -> Result<()> {
-    require_root("measuring")?;
-    setup::run(Purpose::BENCH, false)?;
-    let binary = agent.binary()?;
+    let binary = agent.prepare(|| Ok(()))?;
     println!("{agent}");
     println!(
         "binary: {:.1} MiB",

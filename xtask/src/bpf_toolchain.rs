@@ -1,112 +1,137 @@
-//! Finds a rustc and a bpf-linker that can build the eBPF programs together.
+//! Finds the rustc that builds the eBPF programs, and the bpf-linker that was built for it.
+//! `setup/bpf.rs` installs both.
 //!
-//! bpf-linker reads rustc's LLVM bitcode, so both must have the same major version of LLVM. rustc also needs
-//! a `core` for BPF: Debian ships one prebuilt, and rustup's toolchains compile one from rust-src. The rest
-//! of the workspace builds with any newer Rust.
+//! The compiler is fixed, because some programs use all of the stack that the verifier allows. It is rustup's
+//! [`TOOLCHAIN`], which compiles a `core` for BPF from rust-src. The fallback is Debian's `rustc-web`, which
+//! ships such a `core`. bpf-linker reads the compiler's bitcode, so it is linked to the compiler's own LLVM.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use skep_tests::command;
+use skep_tests::programs::tools_dir;
+
+use crate::architecture::Architecture;
 
 pub const TARGET: &str = "bpfel-unknown-none";
-/// The major version of LLVM in bpf-linker. `setup/prerequisites.rs` names its Debian packages.
-pub const LLVM: u32 = 22;
-/// A rustup toolchain with that LLVM.
-const TOOLCHAIN: &str = "1.95.0";
-const DEBIAN_RUSTC: &str = "/usr/bin/rustc";
+/// After a change, run `cargo xtask vm --target ebpf`: the verifier of Linux 6.1 is the strictest.
+pub const TOOLCHAIN: &str = "1.95.0";
+pub const LINKER_VERSION: &str = "0.12.0";
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A rustc that can build the eBPF programs.
-#[derive(Debug)]
-pub struct Compiler {
-    pub rustc: PathBuf,
-    /// The toolchain has only the sources of `core`.
-    pub builds_core: bool,
+#[derive(Debug, PartialEq, Eq)]
+pub enum Compiler {
+    Rustup {
+        sysroot: PathBuf,
+    },
+    /// The packages are unpacked in [`debian_tree`].
+    Debian,
+}
+
+pub fn debian_tree() -> PathBuf {
+    tools_dir().join("rustc-web")
 }
 
 impl Compiler {
-    /// Tries Debian's rustc, the active rustc, and rustup's [`TOOLCHAIN`], in this order.
-    ///
-    /// # Errors
-    /// Explains why each of them is unsuitable, and which command installs a suitable one.
+    /// Downloads nothing.
     pub fn find() -> Result<Self> {
-        Self::first_of(&[
-            &[DEBIAN_RUSTC],
-            &["rustc"],
-            &["rustup", "run", TOOLCHAIN, "rustc"],
-        ])
+        let debian = Self::Debian.llvm().is_ok().then_some(Self::Debian);
+        let compiler = Self::from_rustup(Command::new("rustup")).ok().or(debian);
+        compiler.context("the compiler of the eBPF programs is missing: run `cargo xtask build-ebpf`")
     }
 
-    fn first_of(candidates: &[&[&str]]) -> Result<Self> {
-        let mut reasons = String::new();
-        for candidate in candidates {
-            match Self::probe(candidate) {
-                Ok(compiler) => return Ok(compiler),
-                Err(error) => reasons += &format!("\n  {}: {error}", candidate.join(" ")),
-            }
+    /// Returns [`TOOLCHAIN`], if it is installed with rust-src.
+    pub fn from_rustup(mut rustup: Command) -> Result<Self> {
+        rustup.args(["run", TOOLCHAIN, "rustc", "--print=sysroot"]);
+        let sysroot = PathBuf::from(output(&mut rustup)?);
+        let core = sysroot.join("lib/rustlib/src/rust/library/core");
+        ensure!(core.is_dir(), "Rust {TOOLCHAIN} has no rust-src");
+        Ok(Self::Rustup { sysroot })
+    }
+
+    pub fn sysroot(&self) -> PathBuf {
+        match self {
+            Self::Rustup { sysroot } => sysroot.clone(),
+            Self::Debian => debian_tree().join("usr"),
         }
-        bail!(
-            "no rustc can build the eBPF programs:{reasons}\n\
-             Run `rustup toolchain install {TOOLCHAIN} --component rust-src`. Only the eBPF programs will use that toolchain"
-        )
     }
 
-    fn probe(args: &[&str]) -> Result<Self> {
-        let query = |argument: &str| output(Command::new(args[0]).args(&args[1..]).arg(argument));
-        let version = query("-vV").context("not installed")?;
-        let llvm = number_after(&version, "LLVM version:").context("names no LLVM version")?;
-        ensure!(llvm == LLVM, "has LLVM {llvm}, but bpf-linker needs LLVM {LLVM}");
-        let sysroot = PathBuf::from(query("--print=sysroot")?);
-        let libraries = sysroot.join("lib/rustlib");
-        let builds_core = !libraries.join(TARGET).join("lib").is_dir();
-        let has_sources = libraries.join("src/rust/library/core").is_dir();
-        ensure!(
-            !builds_core || has_sources,
-            "has neither a `core` for {TARGET} nor rust-src"
-        );
-        Ok(Self {
-            rustc: sysroot.join("bin/rustc"),
-            builds_core,
-        })
+    pub fn rustc(&self) -> PathBuf {
+        self.sysroot().join("bin/rustc")
     }
 
-    /// Returns the cargo to use with this rustc. `-Zbuild-std` is unstable, so it needs the cargo of the same
-    /// toolchain.
-    pub fn cargo(&self) -> PathBuf {
-        match self.builds_core {
-            true => self.rustc.with_file_name("cargo"),
-            false => Path::new("cargo").into(),
+    /// The LD_LIBRARY_PATH of the compiler and of its linker.
+    pub fn library_path(&self) -> String {
+        match self {
+            Self::Rustup { sysroot } => sysroot.join("lib").display().to_string(),
+            Self::Debian => Architecture::NATIVE.library_path(&debian_tree()),
         }
+    }
+
+    /// Returns the path of the compiler's libLLVM, and its major version.
+    pub fn llvm(&self) -> Result<(PathBuf, u32)> {
+        let mut ldd = Command::new("ldd");
+        let libraries = output(ldd.arg(self.rustc()).env("LD_LIBRARY_PATH", self.library_path()))?;
+        find_llvm(&libraries)
+            .with_context(|| format!("{} loads no libLLVM:\n{libraries}", self.rustc().display()))
+    }
+
+    /// The directory of the linker, which has `bin` and `lib`.
+    pub fn linker_dir(&self) -> Result<PathBuf> {
+        let (library, _) = self.llvm()?;
+        let name = library.file_name().context("libLLVM has no name")?;
+        Ok(tools_dir().join(format!("bpf-linker-{LINKER_VERSION}-{}", name.display())))
+    }
+
+    pub fn linker(&self) -> Result<PathBuf> {
+        Ok(self.linker_dir()?.join("bin/bpf-linker"))
+    }
+
+    /// Returns `cargo build` for [`TARGET`], with this compiler and its linker.
+    pub fn cargo_build(&self) -> Result<Command> {
+        // `-Zbuild-std` is unstable, so it needs the cargo of the same toolchain.
+        let (program, build_core) = match self {
+            Self::Rustup { sysroot } => (sysroot.join("bin/cargo"), Some("-Zbuild-std=core")),
+            Self::Debian => (std::env::var_os("CARGO").unwrap_or("cargo".into()).into(), None),
+        };
+        let mut cargo = Command::new(program);
+        cargo
+            .args(["build", "--target", TARGET])
+            .args(build_core)
+            .env("RUSTC", self.rustc())
+            .env("LD_LIBRARY_PATH", self.library_path())
+            .env("CARGO_TARGET_BPFEL_UNKNOWN_NONE_LINKER", self.linker()?)
+            // Stable compilers need this to accept the unstable parts of the BPF target.
+            .env("RUSTC_BOOTSTRAP", "1");
+        Ok(cargo)
     }
 }
 
-/// Checks that bpf-linker is in PATH and has the right LLVM. A statically linked LLVM cannot be checked, and
-/// passes.
-pub fn check_linker() -> Result<()> {
-    let path = output(Command::new("sh").args(["-c", "command -v bpf-linker"]))
-        .context("bpf-linker is not in PATH: `cargo xtask setup` installs it")?;
-    let libraries = command::run(Command::new("ldd").arg(&path), TIMEOUT)?.stdout;
-    if let Some(llvm) = number_after(&libraries, "libLLVM") {
-        ensure!(
-            llvm == LLVM,
-            "{path} has LLVM {llvm} instead of {LLVM}: `cargo xtask setup` replaces it"
-        );
-    }
-    Ok(())
+/// Returns the llvm-objcopy of the active toolchain. Only rustup's toolchains are sure to have one.
+pub fn objcopy() -> Result<Option<Command>> {
+    let query = |name| output(Command::new("rustc").args(["--print", name])).map(PathBuf::from);
+    let program = query("target-libdir")?.with_file_name("bin/rust-objcopy");
+    let mut command = Command::new(&program);
+    command.env("LD_LIBRARY_PATH", query("sysroot")?.join("lib"));
+    Ok(program.exists().then_some(command))
 }
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn output(command: &mut Command) -> Result<String> {
     command::run(command.env("RUSTUP_AUTO_INSTALL", "0"), TIMEOUT)?.ok()
 }
 
-fn number_after(text: &str, marker: &str) -> Option<u32> {
-    let (_, rest) = text.split_once(marker)?;
-    rest.split(|c: char| !c.is_ascii_digit())
-        .find_map(|digits| digits.parse().ok())
+/// Reads the output of ldd(1).
+fn find_llvm(libraries: &str) -> Option<(PathBuf, u32)> {
+    let line = libraries
+        .lines()
+        .find(|line| line.trim().starts_with("libLLVM"))?;
+    let (name, location) = line.split_once(" => ")?;
+    let mut numbers = name.split(|character: char| !character.is_ascii_digit());
+    let major = numbers.find_map(|digits| digits.parse().ok())?;
+    Some((Path::new(location.rsplit_once(" (")?.0).into(), major))
 }
 
 #[cfg(test)]
@@ -114,30 +139,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rustc_with_a_newer_llvm_is_not_used() {
-        let sysroot = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(sysroot.path().join("lib/rustlib/src/rust/library/core")).unwrap();
-        let rustc = |llvm: u32| {
-            format!(
-                "[ $0 = -vV ] && echo 'LLVM version: {llvm}.1.0' || echo '{}'",
-                sysroot.path().display()
-            )
-        };
-        let newer = ["sh", "-c", &rustc(LLVM + 1)];
-        let matching = ["sh", "-c", &rustc(LLVM)];
-
-        let error = Compiler::first_of(&[&newer]).unwrap_err().to_string();
-        assert!(error.contains(&format!("has LLVM {}", LLVM + 1)), "{error}");
-        assert!(error.contains("rustup toolchain install"), "{error}");
-
-        let compiler = Compiler::first_of(&[&newer, &matching]).unwrap();
-        assert_eq!(compiler.cargo(), sysroot.path().join("bin/cargo"));
-    }
-
-    #[test]
-    fn the_llvm_version_is_read_from_library_names() {
-        assert_eq!(number_after("libLLVM.so.22.1 => /lib", "libLLVM"), Some(22));
-        assert_eq!(number_after("libLLVM-19.so => /lib", "libLLVM"), Some(19));
-        assert_eq!(number_after("libc.so.6", "libLLVM"), None);
+    fn llvm_is_found_in_the_output_of_ldd() {
+        let text = "\tlibc.so.6 => /lib/libc.so.6 (0x7f)\n\tlibLLVM.so.22.1 => /my (1) lib/llvm.so (0x7f)";
+        assert_eq!(find_llvm(text), Some(("/my (1) lib/llvm.so".into(), 22)));
+        assert_eq!(find_llvm("\tlibLLVM.so.22.1 => not found"), None);
     }
 }

@@ -1,13 +1,14 @@
 //! Builds the agent and the programs that it starts, for tests, demos, benchmarks and the package.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 use skep_tests::testbox;
 
 use crate::architecture::Architecture;
-use crate::{prebuild, step};
+use crate::{prebuild, root, step};
 
 /// The programs that `skep` starts. `common/process/src/installed.rs` says where it looks for them.
 pub const COMPANIONS: [&str; 3] = ["skep-gateway", "skep-migrate", "skep-volume-worker"];
@@ -56,9 +57,8 @@ pub fn for_architecture(architecture: Architecture, release: bool) -> Result<Pat
     if release {
         cargo.arg("--release");
     }
-    prebuild::stop()?;
     architecture.configure_cargo(&mut cargo);
-    step::timed("build the agent", || step::compile("build the agent", &mut cargo))?;
+    compile("build the agent", &mut cargo)?;
     Ok(match architecture.is_native() {
         true => binary(release),
         false => skep_tests::target_dir()
@@ -86,14 +86,42 @@ pub fn with_testbox(build: impl FnOnce() -> Result<()> + Send) -> Result<()> {
 
 /// Builds one program of the workspace, and returns its path.
 pub fn tool(name: &str, release: bool) -> Result<PathBuf> {
-    prebuild::stop()?;
     let mut cargo = cargo_build_one(name);
     if release {
         cargo.arg("--release");
     }
-    let what = format!("build {name}");
-    step::timed(&what, || step::compile(&what, &mut cargo))?;
+    compile(&format!("build {name}"), &mut cargo)?;
     Ok(binary(release).with_file_name(name))
+}
+
+/// Builds a test target, and returns the path of its executable.
+pub fn test_program(target: &str, architecture: Architecture) -> Result<String> {
+    let arguments = ["test", "--locked", "--workspace", "--no-run", "--test", target];
+    let mut command = step::cargo(&arguments);
+    architecture.configure_cargo(&mut command);
+    command.arg("--message-format=json-render-diagnostics");
+    let output = command.stderr(Stdio::inherit()).output().context("cargo")?;
+    ensure!(output.status.success(), "cargo: {}", output.status);
+    let lines = String::from_utf8(output.stdout)?;
+    let mut programs = lines.lines().filter_map(|line| {
+        let message: Value = serde_json::from_str(line).ok()?;
+        let is_target = message["target"]["name"] == target;
+        message["executable"]
+            .as_str()
+            .filter(|_| is_target)
+            .map(ToString::to_string)
+    });
+    programs
+        .next_back()
+        .with_context(|| format!("cargo built no tests of {target}"))
+}
+
+fn compile(what: &str, cargo: &mut Command) -> Result<()> {
+    if root::is_elevated() {
+        return Ok(());
+    }
+    prebuild::stop()?;
+    step::timed(what, || step::compile(what, cargo))
 }
 
 pub fn binary(release: bool) -> PathBuf {

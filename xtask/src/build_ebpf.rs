@@ -7,7 +7,8 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 
-use crate::bpf_toolchain::{Compiler, LLVM, TARGET, check_linker};
+use crate::bpf_toolchain::{Compiler, TARGET, objcopy};
+use crate::{root, step};
 
 /// The program on the ports of a benchmark's switch.
 pub const SWITCH: &str = "skep-switch";
@@ -16,8 +17,7 @@ const BINARIES: [&str; 3] = ["skep-repeat", "skep-datapath", SWITCH];
 const TRACE_OBJECT: &str = "skep-trace";
 /// The directory of the objects, relative to the checkout.
 const OUTPUT_DIR: &str = "target/ebpf";
-const FLAGS: [&str; 5] = [
-    "-Clinker=bpf-linker",
+const FLAGS: [&str; 4] = [
     "-Clink-arg=--btf",
     "-Cdebuginfo=2",
     // 32-bit arithmetic and jumps (Linux 5.1) save a pair of shifts for most numbers.
@@ -39,15 +39,19 @@ pub fn is_up_to_date() -> Result<bool> {
 /// Builds the objects unless they are newer than all their sources.
 ///
 /// # Errors
-/// When no compiler with a `core` for BPF is found, bpf-linker is missing or uses another LLVM version, or
-/// the build fails.
+/// When the compiler or the linker is missing, or the build fails.
 pub fn run() -> Result<()> {
+    if root::is_elevated() {
+        return Ok(());
+    }
     let objects = BINARIES.map(object_path);
     if is_up_to_date()? {
         println!("build-ebpf: {} is up to date", output_dir().display());
         return Ok(());
     }
-    let target_dir = compile(workspace_root(), "kernel", &BINARIES, &[])?;
+    let target_dir = step::timed("build the eBPF programs", || {
+        compile(workspace_root(), "kernel", &BINARIES, &[])
+    })?;
     for (binary, object) in BINARIES.iter().zip(&objects) {
         install(&target_dir.join(binary), object)?;
     }
@@ -95,11 +99,10 @@ fn install(built: &Path, object: &Path) -> Result<()> {
 
 /// Removes DWARF, which is four fifths of the object. The kernel and the loader read only BTF, which stays.
 fn strip(object: &Path) -> Result<()> {
-    let program = format!("llvm-objcopy-{LLVM}");
-    if crate::setup::in_path(&program) {
-        output_of(Command::new(program).arg("--strip-debug").arg(object))?;
+    if let Some(mut objcopy) = objcopy()? {
+        output_of(objcopy.arg("--strip-debug").arg(object))?;
     } else {
-        println!("build-ebpf: {program} is missing, so the object keeps its debug information");
+        println!("build-ebpf: rust-objcopy is missing, so the object keeps its debug information");
     }
     Ok(())
 }
@@ -118,18 +121,18 @@ fn output_dir() -> PathBuf {
 /// invalidate each other.
 fn compile(root: &Path, feature: &str, binaries: &[&str], extra_flags: &[String]) -> Result<PathBuf> {
     let compiler = Compiler::find()?;
-    println!("build-ebpf: compiling with {}", compiler.rustc.display());
-    check_linker()?;
+    println!("build-ebpf: compiling with {}", compiler.rustc().display());
     let target_dir = root.join(OUTPUT_DIR).join(match feature {
         "kernel" => "cargo",
         other => other,
     });
-    let flags = [&FLAGS.map(String::from)[..], extra_flags].concat();
-    let mut cargo = Command::new(compiler.cargo());
+    // BTF has the paths of the sources of `core`, which must not depend on the machine.
+    let remap = format!("--remap-path-prefix={}=/rust", compiler.sysroot().display());
+    let flags = [&FLAGS.map(String::from)[..], extra_flags, &[remap]].concat();
+    let mut cargo = compiler.cargo_build()?;
     cargo
         .current_dir(root)
         .args([
-            "build",
             "--release",
             "--package",
             "skep-ebpf-programs",
@@ -137,13 +140,10 @@ fn compile(root: &Path, feature: &str, binaries: &[&str], extra_flags: &[String]
             feature,
         ])
         .args(binaries.iter().flat_map(|binary| ["--bin", binary]))
-        .args(["--target", TARGET, "--target-dir"])
+        .arg("--target-dir")
         .arg(&target_dir)
         // Only a build script uses this crate here, and optimizing it would take longer than the programs.
         .args(["--config", "profile.release.package.serde_json.opt-level=0"])
-        .env("RUSTC", &compiler.rustc)
-        // Stable compilers need this to accept the unstable parts of the BPF target.
-        .env("RUSTC_BOOTSTRAP", "1")
         .env("CARGO_PROFILE_RELEASE_LTO", "fat")
         .env("CARGO_PROFILE_RELEASE_PANIC", "abort")
         .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "1")
@@ -152,13 +152,8 @@ fn compile(root: &Path, feature: &str, binaries: &[&str], extra_flags: &[String]
         .env("CARGO_PROFILE_RELEASE_STRIP", "none")
         .env_remove("RUSTC_WRAPPER")
         .env_remove("RUSTC_WORKSPACE_WRAPPER")
-        // rustup's cargo passes these to its child processes. Debian's compiler must not inherit them.
-        .env_remove("RUSTUP_TOOLCHAIN")
         .env_remove("CARGO_TARGET_DIR")
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\u{1f}"));
-    if compiler.builds_core {
-        cargo.arg("-Zbuild-std=core");
-    }
     let status = cargo.status().context("start cargo")?;
     if !status.success() {
         bail!("building the eBPF programs failed ({status})");
@@ -182,6 +177,7 @@ fn is_fresh(objects: &[PathBuf]) -> Result<bool> {
         "ebpf/programs/src",
         "ebpf/programs/Cargo.toml",
         "Cargo.lock",
+        "xtask/src/bpf_toolchain.rs",
         "xtask/src/build_ebpf.rs",
     ] {
         if latest_mtime(&root.join(source))? > built {

@@ -15,10 +15,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use skep_tests::{Cluster, cluster};
+use skep_tests::{Cluster, cluster, programs};
 
-use crate::setup::{self, Purpose, require_root};
-use crate::{build_agent, build_ebpf, step};
+use crate::setup::{self, Purpose};
+use crate::{build_agent, build_ebpf, host, root, step};
 use runner::DemoRunner;
 
 const LABEL: &str = "demo";
@@ -62,10 +62,13 @@ pub struct Options {
 /// Runs the demo and removes the nodes. With `keep`, leaves the three-node swarm running.
 pub fn run(options: &Options) -> Result<()> {
     let Options { what, keep, .. } = *options;
-    require_root("the demo")?;
+    let should_prebuild =
+        options.agent.is_none() && !options.release && !root::is_elevated() && !build_ebpf::is_up_to_date()?;
+    host::check(host::NODES, should_prebuild)?;
     // The tour starts none of the other programs. In a cluster that is kept, the user may try anything.
     let is_agent_only = what.is_none() && !keep;
     match what {
+        None if options.agent.is_some() => {}
         _ if is_agent_only => setup::run_only(Purpose::AGENT_ONLY, false)?,
         Some(Scenario::Gateway) => setup::run(Purpose::DEMO_GATEWAY, false)?,
         _ => setup::run(Purpose::DEMO, false)?,
@@ -73,13 +76,14 @@ pub fn run(options: &Options) -> Result<()> {
     let binary = match &options.agent {
         Some(agent) => std::path::absolute(agent)?,
         None => {
-            step::timed("build the eBPF programs", build_ebpf::run)?;
+            build_ebpf::run()?;
             match is_agent_only {
                 true => build_agent::without_companions(options.release)?,
                 false => build_agent::for_nodes(options.release)?,
             }
         }
     };
+    root::elevate()?;
     let cluster = step::timed("start three nodes", || start(options, binary.clone()))?;
     let demo = DemoRunner::new(&cluster, binary, options.smoke);
     demo.print_legend();
@@ -134,22 +138,28 @@ fn leave_running(cluster: Cluster) -> Result<()> {
     }
     fs::write(&path, serde_json::to_vec_pretty(&description)?)
         .with_context(|| format!("write {}", path.display()))?;
+    let sudo = root::sudo_prefix();
     println!("\nThe cluster is still running. Use it with the machine's own docker CLI:\n");
     for node in &description.nodes {
         println!(
-            "    docker -H {} node ls        # {}, {}",
-            node.docker_host, node.name, node.address
+            "    {sudo}{} -H {} node ls        # {}, {}",
+            programs::command_name("docker"),
+            node.docker_host,
+            node.name,
+            node.address
         );
     }
     let link = dashboard_proxy::open(cluster.node(1), description.nodes[0].pid)?;
     println!("\nThe dashboard, in a browser on this machine (it asks about the certificate):\n\n    {link}");
     println!("\nFrom the outside client, a port that a service publishes on every node:\n");
     println!(
-        "    nsenter --net={} busybox wget -qO- http://{}:8080/",
-        description.client.netns, description.nodes[0].address
+        "    {sudo}nsenter --net={} {} wget -qO- http://{}:8080/",
+        description.client.netns,
+        programs::command_name("busybox"),
+        description.nodes[0].address
     );
     println!(
-        "\nTo kill a node, kill its init process, for example: kill -9 {}",
+        "\nTo kill a node, kill its init process, for example: {sudo}kill -9 {}",
         description.nodes[2].pid
     );
     println!("Machine-readable: {}", path.display());
@@ -160,20 +170,23 @@ fn leave_running(cluster: Cluster) -> Result<()> {
 
 /// Replaces this process with `skep-tracer`, for a cluster that `--keep` left running.
 pub fn trace() -> Result<()> {
-    require_root("tracing")?;
     let cluster = cluster_file();
     ensure!(
         cluster.exists(),
         "no demo is running: start one with `cargo xtask demo --keep`"
     );
+    root::authorize("load eBPF programs")?;
     let object = step::timed("build the eBPF programs that log", build_ebpf::build_traced)?;
     let tracer = build_agent::tool("skep-tracer", false)?;
-    Err(Command::new(tracer).arg(cluster).arg(object).exec()).context("start skep-tracer")
+    let mut command = Command::new(tracer);
+    command.arg(cluster).arg(object);
+    Err(root::command(command).exec()).context("start skep-tracer")
 }
 
 /// Removes a cluster that `--keep` left running.
 pub fn down() -> Result<()> {
-    require_root("removing the demo")?;
+    root::authorize("remove the nodes")?;
+    root::elevate_without_nodes()?;
     let count = step::timed("remove the nodes", || cluster::take_down(LABEL))?;
     println!(
         "{}",

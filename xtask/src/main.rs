@@ -8,11 +8,14 @@ mod bpf_toolchain;
 mod build_agent;
 mod build_ebpf;
 mod demo;
+mod environment;
 mod files;
+mod host;
 mod lint;
 mod package;
 mod prebuild;
 mod release;
+mod root;
 mod setup;
 mod step;
 mod test;
@@ -70,6 +73,9 @@ enum Command {
     Vm(vm::Options),
     /// Brings up the Vagrant testbed with two kernels, checks the swarm, and destroys it.
     Vagrant(vagrant::Options),
+    /// Starts programs as root for another xtask, which starts this command with sudo.
+    #[command(hide = true)]
+    RootHelper(root::helper::Options),
     /// Forwards a local port to the dashboard of a demo node. The demo starts this command.
     #[command(hide = true)]
     Page { pid: i32 },
@@ -86,8 +92,29 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
-        Command::Setup { dry_run } => setup::run(Purpose::DEVELOPMENT, dry_run),
+    let result = environment::enter().and_then(|()| run());
+    match result.and(prebuild::stop()).and(root::finish()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run() -> anyhow::Result<()> {
+    // clap must not interpret the arguments of another program.
+    if std::env::args_os().nth(1).is_some_and(|word| word == "as-root") {
+        return root::run_client(&Vec::from_iter(std::env::args_os().skip(2)));
+    }
+    match Arguments::parse().command {
+        Command::Setup { dry_run } => {
+            if !dry_run && !build_ebpf::is_up_to_date()? {
+                prebuild::start()?;
+            }
+            setup::run(Purpose::DEVELOPMENT, dry_run)
+        }
+        Command::RootHelper(options) => root::helper::run(&options),
         Command::BuildEbpf => setup::run_only(&[Purpose::Ebpf], false).and_then(|()| build_ebpf::run()),
         Command::Files { words } => files::run(&words),
         Command::Lint { quick } => lint::run(quick),
@@ -105,12 +132,5 @@ fn main() -> ExitCode {
         Command::Demo(options) if options.down => demo::down(),
         Command::Demo(options) if options.trace => demo::trace(),
         Command::Demo(options) => demo::run(&options),
-    };
-    match result.and(prebuild::stop()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
-        }
     }
 }

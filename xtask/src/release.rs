@@ -72,7 +72,7 @@ pub fn run(options: &Options) -> Result<()> {
     );
     let with_tests = !options.no_test && options.programs.is_empty();
     if with_tests {
-        setup::require_root("the test of a release")?;
+        crate::host::check(crate::host::NODES, false)?;
     }
     let dist = std::path::absolute(target_dir().join("dist"))?;
     let dir = dist.join(version.to_string());

@@ -1,24 +1,24 @@
 //! `cargo xtask setup`: installs the missing packages and tools. `setup/prerequisites.rs` lists them.
 //!
 //! The command checks for each program or file itself, not for its package, so a tool may also be installed
-//! in any other way.
+//! in any other way. It removes no package, and enables no service.
 
 mod apt;
+mod bpf;
+mod other_systems;
 mod prerequisites;
 mod programs;
 mod purpose;
+mod unpacked;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 
-use self::apt::{install_packages, refresh_package_lists};
-pub use self::prerequisites::VIRTIOFSD;
 use self::prerequisites::{PREREQUISITES, Prerequisite, Source};
-use self::programs::install_crate;
-pub use self::programs::{CARGO_DENY, MDBOOK, in_path, install_traefik};
+use self::programs::install_tool;
+pub use self::programs::{CARGO_DENY, MDBOOK, in_path, install_traefik, virtiofsd};
 pub use self::purpose::Purpose;
 use crate::architecture::Architecture;
-use crate::bpf_toolchain::Compiler;
-use crate::{prebuild, step};
+use crate::{root, step};
 
 /// Installs the missing tools for building a complete agent, and for these purposes. With `dry_run`, only
 /// lists them.
@@ -28,12 +28,14 @@ pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
 
 /// Like [`run`], but only for these purposes.
 pub fn run_only(purposes: &[Purpose], dry_run: bool) -> Result<()> {
+    if root::is_elevated() {
+        return Ok(());
+    }
     step::timed("setup", || {
-        let prerequisites = PREREQUISITES
-            .iter()
-            .filter(|need| purposes.contains(&need.purpose));
-        let prerequisites: Vec<&Prerequisite> = prerequisites.collect();
-        let missing = missing(&prerequisites);
+        if !dry_run {
+            apt::repair()?;
+        }
+        let missing = missing(purposes);
         if missing.is_empty() {
             println!("    nothing is missing");
             return Ok(());
@@ -43,22 +45,27 @@ pub fn run_only(purposes: &[Purpose], dry_run: bool) -> Result<()> {
             println!("    nothing was changed (--dry-run)");
             return Ok(());
         }
-        // Benchmarks run a release build, and a compiler in the background would disturb them.
-        let is_benchmark = purposes.contains(&Purpose::Benches) && !purposes.contains(&Purpose::TestRunner);
-        install(&missing, purposes.contains(&Purpose::Nodes) && !is_benchmark)?;
-        if purposes.contains(&Purpose::Ebpf) {
-            // Debian's rustc may have moved to another LLVM. The error says what to run then.
-            Compiler::find()?;
-        }
-        let left: Vec<&str> = self::missing(&prerequisites)
-            .iter()
-            .map(|need| need.name)
-            .collect();
+        install(&missing)?;
+        let left = Vec::from_iter(self::missing(purposes).iter().map(|need| need.name));
         if !left.is_empty() {
             bail!("still missing after the installation: {}", left.join(", "));
         }
         Ok(())
     })
+}
+
+/// Like [`run_only`], for a part of a command's tools. Without apt, the error also names the packages that
+/// the build will need, so that the user installs all with one command.
+pub fn install_early(purposes: &[Purpose]) -> Result<()> {
+    match apt::is_available() {
+        true => run_only(purposes, false),
+        false => run(purposes, false),
+    }
+}
+
+/// Whether [`run_only`] has nothing to do.
+pub fn is_complete(purposes: &[Purpose]) -> bool {
+    !apt::was_interrupted() && missing(purposes).is_empty()
 }
 
 /// Installs what this machine needs to compile and package for `architecture`.
@@ -70,61 +77,45 @@ pub fn install_cross_compiler(architecture: Architecture) -> Result<()> {
     }
 }
 
-fn missing<'a>(prerequisites: &[&'a Prerequisite]) -> Vec<&'a Prerequisite> {
-    prerequisites
-        .iter()
-        .copied()
-        .filter(|need| !(need.is_installed)())
-        .collect()
+fn missing(purposes: &[Purpose]) -> Vec<&'static Prerequisite> {
+    let is_missing = |need: &&Prerequisite| purposes.contains(&need.purpose) && !(need.is_installed)();
+    PREREQUISITES.iter().filter(is_missing).collect()
 }
 
 fn print_missing(need: &Prerequisite) {
     let how = match need.source {
-        Source::Packages(packages) => format!("apt-get install {}", packages.join(" ")),
-        Source::Crate(..) => "cargo install, a few minutes".to_string(),
+        Source::Packages(_) | Source::Unpacked(_) if !apt::is_available() => "a package".to_string(),
+        Source::Packages(packages) => format!("apt installs {}", packages.join(", ").replace('|', " or ")),
+        Source::Unpacked(_) => "a package that is unpacked into target/tools".to_string(),
+        Source::Crate(..) => "cargo install into target/tools, a few minutes".to_string(),
         Source::Custom(how, _) => how.to_string(),
     };
     println!("    missing: {} ({}): {how}", need.name, need.reason);
 }
 
 /// Installs packages and crates in parallel, because packages and clients mostly cost waiting time: apt
-/// unpacks on one core, and the network is slow. With `should_prebuild`, also starts the debug build of the
-/// agent.
-fn install(missing: &[&Prerequisite], should_prebuild: bool) -> Result<()> {
-    let packages: Vec<&str> = missing.iter().flat_map(|need| need.packages()).copied().collect();
+/// unpacks on one core, and the network is slow.
+fn install(missing: &[&Prerequisite]) -> Result<()> {
+    let packages = Vec::from_iter(missing.iter().flat_map(|need| need.packages()).copied());
     if !packages.is_empty() {
-        ensure!(
-            nix::unistd::geteuid().is_root(),
-            "only root can install packages. Run `sudo apt-get install {}`, and try again",
-            packages.join(" ")
-        );
-        refresh_package_lists()?;
+        if !apt::is_available() {
+            bail!(other_systems::advice(&packages, in_path));
+        }
+        // sudo must prompt before other steps print their progress.
+        apt::refresh()?;
     }
-    let (first, missing): (Vec<&Prerequisite>, Vec<&Prerequisite>) =
-        missing.iter().partition(|need| need.purpose == Purpose::Agent);
-    install_packages(&first)?;
-    if should_prebuild {
-        prebuild::start()?;
-    }
-    let crates: Vec<Job> = missing
-        .iter()
-        .filter_map(|need| match need.source {
+    let (mut crates, mut made_with_packages) = (Vec::new(), Vec::new());
+    for need in missing {
+        match need.source {
             Source::Crate(name, version, options) => {
-                Some(install_job(need, move || install_crate(name, version, options)))
+                crates.push(install_job(need, move || install_tool(name, version, options)));
             }
-            Source::Packages(_) | Source::Custom(..) => None,
-        })
-        .collect();
-    let made_with_packages = missing.iter().filter_map(|need| match need.source {
-        Source::Custom(_, install) => Some(install_job(need, install)),
-        Source::Packages(_) | Source::Crate(..) => None,
-    });
-    let packages = || {
-        install_all_packages(&missing)?;
-        step::run_parallel(made_with_packages.collect())
-    };
+            Source::Custom(_, install) => made_with_packages.push(install_job(need, install)),
+            Source::Packages(_) | Source::Unpacked(_) => {}
+        }
+    }
     step::run_parallel(vec![
-        Box::new(packages),
+        Box::new(|| install_packages(missing).and_then(|()| step::run_parallel(made_with_packages))),
         Box::new(|| crates.into_iter().try_for_each(|install| install())),
     ])
 }
@@ -136,24 +127,26 @@ fn install_job<'a>(need: &Prerequisite, install: impl FnOnce() -> Result<()> + S
     Box::new(move || step::timed(&what, install))
 }
 
-fn install_all_packages(missing: &[&Prerequisite]) -> Result<()> {
-    let (machine, others): (Vec<&Prerequisite>, Vec<&Prerequisite>) = missing
+/// Unpacks the packages that apt could install only by removing others.
+fn install_packages(missing: &[&Prerequisite]) -> Result<()> {
+    let groups = missing
         .iter()
-        .partition(|need| need.purpose == Purpose::VirtualMachine);
-    install_packages(&others)?;
-    // Install these one by one, because one package may already satisfy the next prerequisite.
-    for need in machine.into_iter().filter(|need| !(need.is_installed)()) {
-        install_packages(&[need])?;
+        .filter(|need| matches!(need.source, Source::Packages(_)));
+    let groups = Vec::from_iter(groups.map(|need| apt::resolve(need.packages())));
+    match apt::install(&apt::without_conflicts(&groups, apt::can_install)) {
+        // Only dpkg finds out that two packages have the same file.
+        Err(error) if !apt::was_interrupted() => {
+            step::print_line(&format!(
+                "    warning: {error:#}\n    the missing packages are unpacked instead"
+            ));
+        }
+        result => result?,
     }
-    Ok(())
-}
-
-/// Fails unless this process runs as root. Only root can make namespaces and mounts, and install packages.
-pub fn require_root(what: &str) -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        bail!(
-            "{what} needs root: it makes namespaces and starts dockerd in them. Run it with sudo or as root."
-        );
+    // The check is repeated, because one package may satisfy several prerequisites.
+    for need in missing {
+        if !need.packages().is_empty() && !(need.is_installed)() {
+            unpacked::install(&apt::resolve(need.packages()))?;
+        }
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use skep_tests::command;
 use self::tail::Tail;
 
 /// Longer than a download or an installation should ever take.
-const TIMEOUT: Duration = Duration::from_secs(3600);
+pub const TIMEOUT: Duration = Duration::from_secs(3600);
 /// Without a terminal, a long step prints its progress at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 /// One spinner for each running program, drawn below the output on a terminal.
@@ -88,7 +88,8 @@ pub fn compile(what: &str, command: &mut Command) -> Result<()> {
     run_quiet_with_timeout(Duration::MAX, what, command)
 }
 
-fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) -> Result<()> {
+/// Like [`run_quiet`], but kills the command after `timeout`.
+pub fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) -> Result<()> {
     let line = command::describe(command);
     print_line(&format!("    {line}"));
     let start = Instant::now();
@@ -107,7 +108,7 @@ fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) 
             let tail = &tail;
             scope.spawn(move || print_progress_periodically(what, start, tail, &ended));
         }
-        command::run_showing(command, timeout, &show)
+        command::run_showing(&mut ending_with_caller(command), timeout, &show)
     });
     if let Some(bar) = bar {
         bar.finish_and_clear();
@@ -210,11 +211,22 @@ pub fn cargo(arguments: &[&str]) -> Command {
 /// Wraps a command so that it is killed when the thread that started it exits for any reason (prctl(2),
 /// PR_SET_PDEATHSIG).
 pub fn with_pdeathsig(command: &Command) -> Command {
-    let mut wrapped = Command::new("setpriv");
-    wrapped
-        .args(["--pdeathsig", "KILL", "--"])
-        .arg(command.get_program())
-        .args(command.get_args());
+    let mut setpriv = Command::new("setpriv");
+    setpriv.args(["--pdeathsig", "KILL", "--"]);
+    wrap(setpriv, command)
+}
+
+/// Ctrl-C does not reach a command in its own process group. timeout(1) passes the signal for the caller's
+/// death on to that whole group.
+fn ending_with_caller(command: &Command) -> Command {
+    let mut setpriv = Command::new("setpriv");
+    setpriv.args(["--pdeathsig", "TERM", "--", "timeout", "0"]);
+    wrap(setpriv, command)
+}
+
+/// Appends `command` to the arguments of `wrapped`, and copies its directory and variables.
+pub fn wrap(mut wrapped: Command, command: &Command) -> Command {
+    wrapped.arg(command.get_program()).args(command.get_args());
     if let Some(directory) = command.get_current_dir() {
         wrapped.current_dir(directory);
     }
@@ -228,5 +240,5 @@ pub fn with_pdeathsig(command: &Command) -> Command {
 }
 
 fn is_package_variable(variable: &str) -> bool {
-    variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_")
+    variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_") || variable == "OUT_DIR"
 }

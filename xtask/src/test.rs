@@ -1,11 +1,10 @@
-//! `cargo xtask test`: chooses the layers that this machine can run, installs and builds what they need, and
+//! `cargo xtask test`: checks this machine, installs and builds what the chosen layers need, and
 //! runs them. `test/layer.rs` defines the layers. The searches with seeds are in `test/search.rs`, and their
 //! planted bugs in `test/bugs.rs`.
 
 mod bugs;
 mod layer;
 mod properties;
-mod requirement;
 mod runner;
 mod search;
 mod slow;
@@ -19,7 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use skep_tests::machines::rootfs;
 use skep_tests::suite::Selection;
-use skep_tests::suite::report::{self, Event};
+use skep_tests::suite::report;
 use skep_tests::testbox;
 
 use self::layer::{Layer, MEASURING, STAGES};
@@ -27,14 +26,14 @@ use self::runner::{Runner, cargo_test};
 use self::summary::Summary;
 use crate::release::{previous, test_key};
 use crate::setup::{self, Purpose};
-use crate::{bench, build_agent, build_ebpf, package, prebuild, step};
+use crate::{bench, build_agent, build_ebpf, host, package, prebuild, root, step};
 
 /// Cargo settings that make a seed four times as fast, and take ten minutes to compile.
 const OPTIMIZED_SIMULATION: &str = "tests/tests/simulation/optimized.toml";
 
 #[derive(Args)]
 pub struct Options {
-    /// Runs these layers instead of unit, ebpf and basics. A named layer is never skipped.
+    /// Runs these layers instead of unit, ebpf and basics.
     #[arg(value_enum)]
     layers: Vec<Layer>,
     /// Runs every kind of test in its essential form, as `.ci/run` does. With layers, only in those.
@@ -61,6 +60,9 @@ pub struct Options {
     /// The layers that measure interruptions wait until no other program has locked this file (flock(1)).
     #[arg(long, value_name = "FILE")]
     measure_after: Option<PathBuf>,
+    /// Runs only the tests whose names contain one of these words.
+    #[arg(last = true, value_name = "WORD", conflicts_with_all = ["search", "tier"], requires = "layers")]
+    filters: Vec<String>,
     #[command(flatten)]
     search: search::Options,
 }
@@ -109,7 +111,7 @@ impl Options {
 
 /// Runs the chosen layers, prints a summary, and fails if a layer failed.
 pub fn run(options: &Options) -> Result<()> {
-    let mut layers = options.layers()?;
+    let layers = options.layers()?;
     let topic = match layers[..] {
         [Layer::Faults] if options.search.are_given() => Some("faults"),
         _ => layers.iter().find_map(|layer| layer.topic()),
@@ -121,7 +123,11 @@ pub fn run(options: &Options) -> Result<()> {
             "--part, --seed, --count, --minutes and --bug are only for a search, such as `disks`"
         ),
     }
-    let mut summary = prepare(&mut layers, options.is_default_size())?;
+    ensure!(
+        options.filters.is_empty() || topic.is_none() && !layers.contains(&Layer::Smoke),
+        "searches and smoke runs cannot be chosen by words after `--`"
+    );
+    prepare(&layers)?;
     if let Some(topic) = topic {
         return run_search(topic, layers[0], options);
     }
@@ -130,15 +136,15 @@ pub fn run(options: &Options) -> Result<()> {
         return Ok(());
     }
     let runner = runner(agent, &layers, options)?;
+    let mut outcomes = Vec::new();
     for stage in STAGES {
         if let Some(lock) = options.measure_after.as_ref().filter(|_| stage == MEASURING) {
             wait_for_lock(lock)?;
         }
-        summary
-            .outcomes
-            .extend(runner.run_stage(&layer::lanes(stage, &layers))?);
+        outcomes.extend(runner.run_stage(&layer::lanes(stage, &layers))?);
     }
-    summary.events.extend(report::read(&runner.report)?);
+    let events = report::read(&runner.report)?;
+    let summary = Summary { outcomes, events };
     print!("{summary}");
     if options.is_default_size() {
         println!("\n`cargo xtask test --all` also runs the other layers, and the slow tests.");
@@ -146,45 +152,24 @@ pub fn run(options: &Options) -> Result<()> {
     summary.check(!options.has_tier())
 }
 
-/// Removes the layers that this machine cannot run, and installs what the others need. Returns a summary with
-/// the skipped layers.
-fn prepare(layers: &mut Vec<Layer>, allow_skips: bool) -> Result<Summary> {
-    let mut summary = Summary {
-        outcomes: Vec::new(),
-        events: skip_unsupported(layers, false),
-    };
-    summary.check(allow_skips)?;
+/// Checks that this machine can run the layers, and installs what they need.
+fn prepare(layers: &[Layer]) -> Result<()> {
     let needs_programs = layers.iter().any(|layer| layer.needs_ebpf_programs());
+    // A longer list of requirements includes all shorter ones.
+    let requirements = layers
+        .iter()
+        .map(|layer| layer.requirements())
+        .max_by_key(Vec::len);
+    let should_prebuild = needs_programs && !build_ebpf::is_up_to_date()?;
+    host::check(&requirements.context("no layer is chosen")?, should_prebuild)?;
     let mut purposes = vec![Purpose::Agent, Purpose::Gateway, Purpose::TestRunner];
     purposes.extend(needs_programs.then_some(Purpose::Ebpf));
     purposes.extend(layers.iter().flat_map(|layer| layer.purposes()));
     setup::run_only(&purposes, false)?;
-    summary.events.extend(skip_unsupported(layers, true));
-    summary.check(allow_skips)?;
     if needs_programs {
-        if !build_ebpf::is_up_to_date()? {
-            prebuild::start()?;
-        }
         build_ebpf::run()?;
     }
-    Ok(summary)
-}
-
-fn skip_unsupported(layers: &mut Vec<Layer>, after_setup: bool) -> Vec<Event> {
-    let mut skipped = Vec::new();
-    layers.retain(|layer| {
-        let requirements = layer.requirements().iter();
-        let mut requirements = requirements.filter(|requirement| requirement.needs_setup == after_setup);
-        let Err(error) = requirements.try_for_each(|requirement| requirement.check()) else {
-            return true;
-        };
-        skipped.push(Event::Skipped {
-            name: layer.name(),
-            reason: format!("{error:#}"),
-        });
-        false
-    });
-    skipped
+    Ok(())
 }
 
 fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
@@ -198,8 +183,10 @@ fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
         None => build_agent::for_nodes(options.release),
     });
     let agent = agent.transpose()?;
+    let test_runner = layer.needs_root().then(root::test_runner).transpose()?;
     search::run(topic, &options.search, || {
         let mut command = cargo_test(&arguments);
+        test_runner.iter().for_each(|set| set(&mut command));
         command.envs(agent.iter().map(|agent| ("SKEP_BINARY", agent)));
         command
     })
@@ -211,8 +198,8 @@ fn build(layers: &[Layer], options: &Options) -> Result<PathBuf> {
     prebuild::stop()?;
     let targets = layer::targets(layers);
     let compile = || step::run_verbose("build the tests", cargo_test(&targets).arg("--no-run"));
-    // mmdebstrap waits for the network, and uses one core at most.
-    let make_tree = || match layers.contains(&Layer::Machines) {
+    // mmdebstrap waits for the network, and uses one core at most. It needs root: otherwise the tests run it.
+    let make_tree = || match layers.contains(&Layer::Machines) && root::is_root() {
         true => rootfs::make().map(drop).context("make the files of the machines"),
         false => Ok(()),
     };
@@ -239,6 +226,7 @@ fn runner(agent: PathBuf, layers: &[Layer], options: &Options) -> Result<Runner>
         agent,
         selection: options.selection(),
         is_alone: options.alone,
+        filters: options.filters.clone(),
         released: None,
         report: skep_tests::target_dir().join("test-report.jsonl"),
     };

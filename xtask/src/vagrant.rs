@@ -22,8 +22,8 @@ use self::base_box::{BaseBox, NEWER_KERNEL, NEWER_MACHINE};
 use self::guest::Guest;
 use self::host::{Host, Settings};
 use crate::architecture::Architecture;
-use crate::setup::{self, Purpose, require_root};
-use crate::{package, step};
+use crate::setup::{self, Purpose};
+use crate::{package, root, step};
 
 /// The label of this command's runs (`skep_tests::runs`).
 const LABEL: &str = "vagrant";
@@ -51,7 +51,13 @@ pub struct Options {
 /// # Errors
 /// When the machines do not come up, or a check fails.
 pub fn run(options: &Options) -> Result<()> {
-    require_root("a private libvirtd")?;
+    root::authorize("install missing packages and to run a private libvirtd")?;
+    if options.down {
+        root::elevate_without_nodes()?;
+    } else if !root::is_root() {
+        build_package(options)?;
+        root::elevate()?;
+    }
     let _lock = lock(Path::new(LOCK))?;
     // This also removes what a killed command has left.
     let run = Run::begin(LABEL)?;
@@ -68,10 +74,23 @@ pub fn run(options: &Options) -> Result<()> {
     }
     run.keep()?;
     println!(
-        "The machines keep running. Use them: {} ssh node1\nDestroy them: cargo xtask vagrant --down",
+        "The machines keep running. Use them: {}{} ssh node1\nDestroy them: cargo xtask vagrant --down",
+        root::sudo_prefix(),
         host::vagrant_path(&run)?.display()
     );
     result
+}
+
+/// Installs the tools, and returns the path of the package that the machines get.
+fn build_package(options: &Options) -> Result<PathBuf> {
+    let deb = options.deb.as_deref().map(check_package).transpose()?;
+    setup::run_only(Purpose::VAGRANT, false)?;
+    let built = base_box::dir()?.join("skep.deb");
+    if deb.is_none() && !root::is_elevated() {
+        fs::create_dir_all(base_box::dir()?)?;
+        fs::copy(package::build(Architecture::NATIVE, false)?, &built).context("copy the package")?;
+    }
+    Ok(deb.unwrap_or(built))
 }
 
 /// Builds what the machines need, and starts libvirt.
@@ -88,10 +107,8 @@ fn start_host(run: &Run, options: &Options) -> Result<(Host, Settings)> {
         (None, Ok(text)) => Some(parse_nodes(&text).context("SWARM_NODES")?),
         (nodes, _) => nodes,
     };
-    let deb = options.deb.as_deref().map(check_package).transpose()?;
     remove_old_disks(run)?;
-    setup::run_only(Purpose::VAGRANT, false)?;
-    let package = deb.map_or_else(|| package::build(Architecture::NATIVE, false), Ok)?;
+    let package = build_package(options)?;
     let testbox = step::timed("build skep-testbox", testbox::build)?;
     let has_kvm = !options.emulate && has_kvm();
     let cores = std::thread::available_parallelism()?.get();

@@ -14,18 +14,16 @@ mod rootfs;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 use skep_tests::command::quote;
 use skep_tests::{newest_nft, target_dir, testbox};
 
 use self::kernel::Kernel;
 use self::machine::{CpuMode, Machine};
 use crate::architecture::{Architecture, Program};
-use crate::setup::{self, Purpose, require_root};
-use crate::{build_agent, build_ebpf, package, step};
+use crate::setup::{self, Purpose};
+use crate::{build_agent, build_ebpf, package, root, step};
 
 /// The test targets that depend on the kernel, each with the tests to skip. No skipped test hides a bug.
 /// Without KVM, the CPU is too slow for the leases of floating IPs, for a flood, and for the packet rate of
@@ -106,7 +104,7 @@ impl Options {
 
 /// Builds the tests on the host and runs them in the guest.
 pub fn run(options: &Options) -> Result<()> {
-    require_root("a virtual machine with this machine's files")?;
+    root::authorize("install missing packages and to share this machine's files with a guest")?;
     ensure!(
         options.arch.is_native() || !options.kvm,
         "KVM cannot run another architecture: leave --kvm out"
@@ -116,6 +114,10 @@ pub fn run(options: &Options) -> Result<()> {
             || WITH_PROGRAM.iter().any(|target| options.is_selected(target)),
         "only the targets {} use --program or --deb",
         WITH_PROGRAM.join(", ")
+    );
+    ensure!(
+        root::is_root() || !options.is_selected(MACHINES),
+        "the target {MACHINES} runs only in a clone that belongs to root"
     );
     for target in ON_REQUEST {
         ensure!(
@@ -216,7 +218,7 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
     for (name, skipped) in TARGETS.into_iter().filter(|(name, _)| options.is_selected(name)) {
         build_ebpf::run()?;
         let program = step::timed(&format!("build the tests of {name}"), || {
-            build(name, options.arch)
+            build_agent::test_program(name, options.arch)
         })?;
         let helpers = match name == "network" && !options.arch.is_native() {
             true => step::timed("the helpers of the nodes", || {
@@ -232,11 +234,15 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
     }
     if options.is_selected(MACHINES) {
         build_ebpf::run()?;
-        let tests = step::timed("build the tests of machines", || build(MACHINES, options.arch))?;
+        let tests = step::timed("build the tests of machines", || {
+            build_agent::test_program(MACHINES, options.arch)
+        })?;
         commands.push(mesh::command(&program(options)?.path, &tests)?);
     }
     if options.is_selected(ORACLE) {
-        let tests = step::timed("build the tests of oracle", || build(ORACLE, options.arch))?;
+        let tests = step::timed("build the tests of oracle", || {
+            build_agent::test_program(ORACLE, options.arch)
+        })?;
         commands.push(cluster::oracle_command(&tests)?);
     }
     if options.is_selected(BENCH) {
@@ -259,26 +265,4 @@ fn foreign_helpers(dir: &Path, architecture: Architecture) -> Result<String> {
         testbox::PREBUILT_VAR,
         quote(&testbox.to_string_lossy())
     ))
-}
-
-/// Builds a test target, and returns the path of its executable.
-fn build(target: &str, architecture: Architecture) -> Result<String> {
-    let arguments = ["test", "--locked", "--workspace", "--no-run", "--test", target];
-    let mut command = step::cargo(&arguments);
-    architecture.configure_cargo(&mut command);
-    command.arg("--message-format=json-render-diagnostics");
-    let output = command.stderr(Stdio::inherit()).output().context("cargo")?;
-    ensure!(output.status.success(), "cargo: {}", output.status);
-    let lines = String::from_utf8(output.stdout)?;
-    let mut programs = lines.lines().filter_map(|line| {
-        let message: Value = serde_json::from_str(line).ok()?;
-        let is_target = message["target"]["name"] == target;
-        message["executable"]
-            .as_str()
-            .filter(|_| is_target)
-            .map(ToString::to_string)
-    });
-    programs
-        .next_back()
-        .with_context(|| format!("cargo built no tests of {target}"))
 }

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use crate::{build_agent, build_ebpf};
+use crate::setup::{self, Purpose};
+use crate::{build_agent, build_ebpf, host, root};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Agent {
@@ -28,9 +29,22 @@ impl Agent {
         !self.debug && !self.smoke
     }
 
-    /// # Errors
-    /// Fails if the build fails.
-    pub fn binary(&self) -> Result<PathBuf> {
+    /// Checks the host, installs the tools, and builds the agent. Then runs `build`, which builds all other
+    /// programs of the benchmark. Returns the path of the agent, and only as root ([`root::elevate`]).
+    pub fn prepare(&self, build: impl FnOnce() -> Result<()>) -> Result<PathBuf> {
+        host::check(host::NODES, false)?;
+        setup::run(Purpose::BENCH, false)?;
+        let binary = self.binary()?;
+        if !root::is_elevated() {
+            build()?;
+            // A benchmark without root writes to the same directories.
+            std::fs::create_dir_all(skep_tests::target_dir().join("bench/smoke"))?;
+        }
+        root::elevate()?;
+        Ok(binary)
+    }
+
+    fn binary(&self) -> Result<PathBuf> {
         match &self.agent {
             Some(agent) => Ok(std::path::absolute(agent)?),
             None => {

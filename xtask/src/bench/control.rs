@@ -19,7 +19,6 @@ use self::report::Row;
 use self::size::Size;
 use self::test_swarm::TestSwarm;
 use super::agent::Agent;
-use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 /// What to measure.
@@ -42,7 +41,6 @@ pub struct Options {
 /// Runs the measurements, prints a table, and writes target/bench/control.json. The results are written even
 /// after an error.
 pub fn run(options: &Options) -> Result<()> {
-    require_root("measuring")?;
     let is_selected = |metric: &&Metric| {
         if options.only.is_empty() {
             return !(options.agent.smoke && metric.is_slow);
@@ -55,8 +53,7 @@ pub fn run(options: &Options) -> Result<()> {
         "no figure has such a name: {:?}",
         options.only
     );
-    setup::run(Purpose::BENCH, false)?;
-    let binary = options.agent.binary()?;
+    let binary = options.agent.prepare(|| Ok(()))?;
     let size = if options.agent.smoke {
         size::SMOKE
     } else {

@@ -17,7 +17,6 @@ use skep_tests::{Cluster, Node, swarm, wait};
 use self::dataset::{DATA_DIR, MB, TIMEOUT, change_pages, prepare, sh};
 use super::agent::Agent;
 use super::report::{Report, table};
-use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,10 +53,8 @@ struct MoveResults {
 
 /// Measures, prints a table, and writes target/bench/data.json.
 pub fn run(options: &Options) -> Result<()> {
-    require_root("measuring")?;
     ensure!(options.megabytes > 0, "--megabytes must be at least 1");
-    setup::run(Purpose::BENCH, false)?;
-    let binary = options.agent.binary()?;
+    let binary = options.agent.prepare(|| Ok(()))?;
     let mut rows = Vec::new();
     let mut copy_rows = Vec::new();
     let mut records = Vec::new();

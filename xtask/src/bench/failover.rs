@@ -18,7 +18,6 @@ use self::report::Row;
 use self::swarm::{Swarm, Variant};
 use super::agent::Agent;
 use super::statistics::estimate_remaining;
-use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 /// What to measure.
@@ -45,10 +44,8 @@ pub struct Options {
 
 /// Measures, prints a table, and writes target/bench/failover.json, also after an error.
 pub fn run(options: &Options) -> Result<()> {
-    require_root("measuring")?;
     ensure!(options.kills > 0, "nothing to measure: --kills 0");
-    setup::run(Purpose::BENCH, false)?;
-    let binary = options.agent.binary()?;
+    let binary = options.agent.prepare(|| Ok(()))?;
     let smoke = options.agent.smoke;
     let swarm = step::timed("start three nodes of Skep", || Swarm::start(&binary, smoke))?;
     let keepalived = if options.alone {

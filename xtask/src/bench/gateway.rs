@@ -22,7 +22,6 @@ use self::workload::Workload;
 use super::agent::Agent;
 use super::keep_awake::KeepAwake;
 use super::statistics::{estimate_remaining, median};
-use crate::setup::{self, Purpose, require_root};
 use crate::{build_agent, step};
 
 /// The program of `tests/pingora-peer`.
@@ -84,9 +83,9 @@ impl Options {
 /// Measures, prints tables, and writes target/bench/gateway.json, also after an error.
 pub fn run(options: &Options) -> Result<()> {
     options.check()?;
-    require_root("measuring")?;
-    setup::run(Purpose::BENCH, false)?;
-    let binary = options.agent.binary()?;
+    let binary = options
+        .agent
+        .prepare(|| options.peers(&mut Vec::new()).map(drop))?;
     let mut rows = Vec::new();
     let mut notes = Vec::new();
     let peers = options.peers(&mut notes)?;

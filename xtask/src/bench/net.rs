@@ -31,7 +31,6 @@ use self::testbed::Testbed;
 use super::agent::Agent;
 use super::keep_awake::KeepAwake;
 use super::statistics::estimate_remaining;
-use crate::setup::{self, Purpose, require_root};
 use crate::{build_ebpf, step};
 
 const QUICK_ROUNDS: u32 = 5;
@@ -63,17 +62,19 @@ impl Options {
     }
 
     /// Rejects an `--only` pattern that matches no part on this kernel, even if another pattern does.
-    fn check(&self, kernel: &Kernel) -> Result<()> {
-        let comparisons = comparisons_on(kernel).map(|comparison| comparison.name);
-        let parts: Vec<&str> = comparisons
+    fn check<'a>(&self, kernels: impl IntoIterator<Item = &'a Kernel>) -> Result<()> {
+        let comparisons = kernels
+            .into_iter()
+            .flat_map(comparisons_on)
+            .map(|comparison| comparison.name);
+        let parts: std::collections::BTreeSet<&str> = comparisons
             .chain([skep_only::NAME, packet_cost::NAME, flows_overhead::NAME])
             .collect();
         for pattern in &self.only {
             ensure!(
                 parts.iter().any(|part| part.contains(pattern)),
-                "--only {pattern}: no part with such a name runs on this kernel, there are: {}\n{}",
-                parts.join("; "),
-                kernel.describe()
+                "--only {pattern}: no part with such a name can run, there are: {}",
+                Vec::from_iter(parts).join("; ")
             );
         }
         Ok(())
@@ -97,12 +98,17 @@ fn comparisons_on(kernel: &Kernel) -> impl Iterator<Item = &'static Comparison> 
 
 /// Measures, prints tables, and writes target/bench/net.json and charts, also after an error.
 pub fn run(options: &Options) -> Result<()> {
-    require_root("measuring")?;
-    setup::run(Purpose::BENCH, false)?;
+    // A wrong name must fail before the build. Only root can detect the kernel's features.
+    options.check(&[Kernel::default(), Kernel::with_all_features()])?;
+    let binary = options.agent.prepare(|| {
+        build_ebpf::run()?;
+        match options.is_selected(packet_cost::NAME) || options.is_selected(flows_overhead::NAME) {
+            true => packet_cost::build(),
+            false => Ok(()),
+        }
+    })?;
     let kernel = Kernel::detect()?;
-    options.check(&kernel)?;
-    build_ebpf::run()?;
-    let binary = options.agent.binary()?;
+    options.check([&kernel]).with_context(|| kernel.describe())?;
     let comparisons: Vec<&'static Comparison> = comparisons_on(&kernel)
         .filter(|comparison| options.is_selected(comparison.name))
         .collect();
@@ -261,12 +267,12 @@ mod tests {
     #[test]
     fn only_matches_substrings_and_rejects_unknown_names() {
         let kernel = Kernel::default();
-        assert!(options(&[]).is_selected(packet_cost::NAME) && options(&[]).check(&kernel).is_ok());
+        assert!(options(&[]).is_selected(packet_cost::NAME) && options(&[]).check([&kernel]).is_ok());
         let vip = options(&["VIP"]);
         assert!(
-            vip.is_selected("VIP on one node") && !vip.is_selected("names") && vip.check(&kernel).is_ok()
+            vip.is_selected("VIP on one node") && !vip.is_selected("names") && vip.check([&kernel]).is_ok()
         );
-        let error = options(&["VIP", "vpi"]).check(&kernel).unwrap_err().to_string();
+        let error = options(&["VIP", "vpi"]).check([&kernel]).unwrap_err().to_string();
         assert!(
             error.contains("--only vpi") && error.contains("published port"),
             "{error}"
@@ -287,7 +293,7 @@ mod tests {
             ("in the kernel", true),
             ("in user space", false),
         ] {
-            let runs_on = |kernel: &Kernel| options(&[part]).check(kernel).is_ok();
+            let runs_on = |kernel: &Kernel| options(&[part]).check([kernel]).is_ok();
             assert_eq!(runs_on(&full), needs_feature, "{part}");
             assert_eq!(runs_on(&Kernel::default()), !needs_feature, "{part}");
         }

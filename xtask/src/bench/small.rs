@@ -12,7 +12,6 @@ use skep_tests::{Cluster, Node, swarm};
 use super::agent::Agent;
 use super::report::{Report, table};
 use super::usage::{self, Activity};
-use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -72,9 +71,7 @@ pub struct Options {
 /// Measures, prints a table, and writes target/bench/small.json.
 pub fn run(options: &Options) -> Result<()> {
     let agent = &options.agent;
-    require_root("measuring")?;
-    setup::run(Purpose::BENCH, false)?;
-    let binary = agent.binary()?;
+    let binary = agent.prepare(|| Ok(()))?;
     let size = match (agent.smoke, options.quick) {
         (true, _) => &SMOKE,
         (false, true) => &QUICK,

@@ -1,101 +1,155 @@
-//! Installs Debian packages, and keeps their daemons from starting.
+//! Installs and downloads Debian packages. `install.sh` is the part that runs as root.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
+use parking_lot::Mutex;
+use skep_tests::{programs, workspace};
 
-use super::prerequisites::Prerequisite;
-use super::programs::in_path;
-use crate::step;
+use crate::{root, step};
 
-const POLICY_PATH: &str = "/usr/sbin/policy-rc.d";
-/// Packages that would start a daemon at each boot. Each entry has the package, a program that shows that it
-/// is already installed, and its units.
-const DAEMONS: [(&str, &str, &[&str]); 9] = [
-    (
-        "docker.io",
-        "dockerd",
-        &["docker.service", "docker.socket", "containerd.service"],
-    ),
-    ("bind9", "named", &["named.service"]),
-    ("bird2", "bird", &["bird.service"]),
-    ("firewalld", "firewalld", &["firewalld.service"]),
-    ("haproxy", "haproxy", &["haproxy.service"]),
-    ("nginx", "nginx", &["nginx.service"]),
-    ("caddy", "caddy", &["caddy.service"]),
-    ("postgresql", "pg_ctlcluster", &["postgresql.service"]),
-    ("unbound", "unbound", &["unbound.service"]),
-];
+/// Lists the packages of an installation while dpkg runs.
+const JOURNAL: &str = "/var/lib/skep-xtask-packages";
+const OPTIONS: [&str; 3] = ["--quiet", "--yes", "--no-install-recommends"];
 
-pub fn refresh_package_lists() -> Result<()> {
-    if !in_path("apt-get") {
-        bail!("this machine has no apt-get: install what is missing by hand (see above)");
-    }
-    step::run_quiet("refresh the package lists", apt().arg("update"))
+/// Fedora and Arch have packages of apt too, but no database for it.
+pub fn is_available() -> bool {
+    programs::find("apt-get").is_ok() && Path::new("/etc/debian_version").exists()
 }
 
-pub fn install_packages(missing: &[&Prerequisite]) -> Result<()> {
-    let packages: Vec<&str> = missing
-        .iter()
-        .flat_map(|need| need.packages().iter().copied())
-        .collect();
-    if packages.is_empty() {
-        return Ok(());
-    }
-    let _no_start = NoStartGuard::new()?;
-    let new = DAEMONS
-        .iter()
-        .filter(|(package, program, _)| packages.contains(package) && !in_path(program));
-    let units: Vec<&str> = new.flat_map(|(_, _, units)| units.iter().copied()).collect();
-    step::run_quiet(
-        "install packages",
-        apt()
-            .args(["install", "--yes", "--no-install-recommends"])
-            .args(&packages),
-    )?;
-    if !units.is_empty() && Path::new("/run/systemd/system").exists() {
-        // Tests start their own daemons. The user did not ask for a daemon that starts at the next boot.
-        step::run_quiet(
-            "disable the new daemons",
-            Command::new("systemctl").args(["disable", "--now"]).args(units),
-        )?;
+/// Refreshes the package lists, once for each command.
+pub fn refresh() -> Result<()> {
+    static IS_FRESH: Mutex<bool> = Mutex::new(false);
+    let mut is_fresh = IS_FRESH.lock();
+    if !*is_fresh {
+        root::authorize("get missing packages with apt")?;
+        let mut update = root::command(apt("update"));
+        // An unrelated source may be broken. If the lists are too old, the download fails.
+        if let Err(error) = step::run_quiet("refresh the package lists", &mut update) {
+            step::print_line(&format!("    warning: {error:#}"));
+        }
+        *is_fresh = true;
     }
     Ok(())
 }
 
-fn apt() -> Command {
-    let mut command = Command::new("apt-get");
-    command
-        .args(["--quiet", "-o", "DPkg::Lock::Timeout=300"])
-        .env("DEBIAN_FRONTEND", "noninteractive");
-    command
+/// Replaces each `a|b` with `a` if this release has such a package, and otherwise with `b`.
+pub fn resolve(packages: &[&'static str]) -> Vec<&'static str> {
+    let exists = |name| {
+        let output = Command::new("apt-cache").args(["show", name]).output();
+        output.is_ok_and(|output| output.stdout.starts_with(b"Package:"))
+    };
+    let choose = |package: &&'static str| match package.split_once('|') {
+        Some((first, _)) if exists(first) => first,
+        Some((_, second)) => second,
+        None => package,
+    };
+    packages.iter().map(choose).collect()
 }
 
-/// While this guard exists, newly installed packages start no daemons (invoke-rc.d(8)).
-struct NoStartGuard {
-    created: bool,
+/// Returns the first dependency of `package`.
+pub fn first_dependency(package: &str) -> Result<String> {
+    let output = Command::new("apt-cache")
+        .args(["depends", package])
+        .env("LC_ALL", "C")
+        .output()?;
+    let text = String::from_utf8(output.stdout)?;
+    let name = text
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("Depends: "));
+    Ok(name
+        .with_context(|| format!("apt has no package {package}"))?
+        .into())
 }
 
-impl NoStartGuard {
-    fn new() -> Result<Self> {
-        use std::os::unix::fs::PermissionsExt;
-        if Path::new(POLICY_PATH).exists() {
-            return Ok(Self { created: false });
-        }
-        fs::write(POLICY_PATH, "#!/bin/sh\nexit 101\n").with_context(|| format!("write {POLICY_PATH}"))?;
-        fs::set_permissions(POLICY_PATH, fs::Permissions::from_mode(0o755))?;
-        Ok(Self { created: true })
+/// Whether apt can install these packages without removing any.
+pub fn can_install(packages: &[&str]) -> bool {
+    let options = ["--simulate", "--no-remove", "--no-upgrade"];
+    let output = apt("install").args(options).args(packages).output();
+    output.is_ok_and(|output| output.status.success())
+}
+
+/// Returns the packages of the groups that can be installed together. Earlier groups win.
+pub fn without_conflicts<'a>(groups: &[Vec<&'a str>], can_install: impl Fn(&[&str]) -> bool) -> Vec<&'a str> {
+    if groups.is_empty() || can_install(&groups.concat()) {
+        return groups.concat();
     }
+    groups.iter().fold(Vec::new(), |accepted, group| {
+        let more = [&accepted[..], group].concat();
+        if can_install(&more) { more } else { accepted }
+    })
 }
 
-impl Drop for NoStartGuard {
-    fn drop(&mut self) {
-        if self.created
-            && let Err(error) = fs::remove_file(POLICY_PATH)
-        {
-            eprintln!("remove {POLICY_PATH} by hand: {error}");
-        }
+/// Installs packages, but neither starts nor enables their services. Needs [`refresh`].
+pub fn install(packages: &[&str]) -> Result<()> {
+    if packages.is_empty() {
+        return Ok(());
+    }
+    let mut shell = Command::new("bash");
+    shell.arg(workspace().join("xtask/src/setup/install.sh"));
+    shell.arg(JOURNAL).args(packages);
+    step::run_quiet("install packages", &mut root::command(shell))
+}
+
+pub fn was_interrupted() -> bool {
+    Path::new(JOURNAL).exists()
+}
+
+/// Completes an installation that a power cut or SIGKILL has interrupted.
+pub fn repair() -> Result<()> {
+    let packages = match fs::read_to_string(JOURNAL) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        result => result.with_context(|| format!("read {JOURNAL}"))?,
+    };
+    step::print_line("    an earlier installation was interrupted, and is completed now");
+    refresh()?;
+    install(&Vec::from_iter(packages.split_whitespace()))
+}
+
+/// Replaces `tree` with the files of `packages`, and of their dependencies that are not installed. Runs no
+/// package scripts. The tree appears only when it is complete. Needs [`refresh`].
+pub fn unpack(packages: &[&str], tree: &Path) -> Result<()> {
+    let scratch = tree.with_added_extension("partial");
+    for old in [&scratch, tree].into_iter().filter(|path| path.exists()) {
+        fs::remove_dir_all(old).with_context(|| format!("remove {}", old.display()))?;
+    }
+    fs::create_dir_all(scratch.join("partial")).with_context(|| format!("make {}", scratch.display()))?;
+    let mut download = apt("install");
+    download.args([
+        "--download-only",
+        "--reinstall",
+        "--allow-change-held-packages",
+        "-oDebug::NoLocking=1",
+    ]);
+    download.arg(format!("-oDir::Cache::Archives={}", scratch.display()));
+    step::run_quiet("download packages", download.args(packages))?;
+    // Another C library would not match this machine's dynamic linker.
+    let script = r#"rm -f libc6* libc-*; for file in *.deb; do dpkg-deb --extract "$file" tree; done"#;
+    step::run_quiet(
+        "unpack packages",
+        Command::new("sh").args(["-ec", script]).current_dir(&scratch),
+    )?;
+    fs::rename(scratch.join("tree"), tree).with_context(|| format!("make {}", tree.display()))?;
+    fs::remove_dir_all(&scratch).with_context(|| format!("remove {}", scratch.display()))
+}
+
+fn apt(action: &str) -> Command {
+    let mut command = Command::new("apt-get");
+    command.arg(action).args(OPTIONS);
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_conflict_leaves_out_only_its_group() {
+        let groups = [vec!["a"], vec!["b", "c"], vec!["d"]];
+        assert_eq!(without_conflicts(&groups, |_| true), ["a", "b", "c", "d"]);
+        let can_install = |packages: &[&str]| !(packages.contains(&"a") && packages.contains(&"c"));
+        assert_eq!(without_conflicts(&groups, can_install), ["a", "d"]);
     }
 }

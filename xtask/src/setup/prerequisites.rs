@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::Result;
 use skep_tests::{engine, newest_nft, systemd_resolved, tools};
 
+use super::bpf;
 use super::programs::*;
 use super::purpose::Purpose;
 use crate::architecture::Architecture;
@@ -19,7 +20,11 @@ pub struct Prerequisite {
 }
 
 pub enum Source {
+    /// Debian packages. `a|b` means `a` in a release that has it, and otherwise `b`. They are unpacked if their
+    /// installation would remove other packages.
     Packages(&'static [&'static str]),
+    /// Debian packages that are always unpacked, because they often conflict with others.
+    Unpacked(&'static [&'static str]),
     /// A program from crates.io that needs none of the packages. Holds its name, its version, and options for
     /// `cargo install`.
     Crate(&'static str, &'static str, &'static [&'static str]),
@@ -31,7 +36,7 @@ pub enum Source {
 impl Prerequisite {
     pub fn packages(&self) -> &'static [&'static str] {
         match self.source {
-            Source::Packages(packages) => packages,
+            Source::Packages(packages) | Source::Unpacked(packages) => packages,
             Source::Crate(..) | Source::Custom(..) => &[],
         }
     }
@@ -40,31 +45,13 @@ impl Prerequisite {
 pub const PREREQUISITES: &[Prerequisite] = &[
     Prerequisite {
         purpose: Purpose::Ebpf,
-        name: "a Rust compiler with a core for BPF",
-        reason: "compiles the eBPF programs; rustup's stable cannot",
-        source: Source::Packages(&["rustc-web", "libstd-rust-web-dev-bpf"]),
-        is_installed: has_bpf_compiler,
-    },
-    Prerequisite {
-        purpose: Purpose::Ebpf,
-        name: "LLVM 22's development files",
-        reason: "bpf-linker is built against the LLVM of that compiler",
-        source: Source::Packages(&[
-            "llvm-22-dev",
-            "libpolly-22-dev",
-            "zlib1g-dev",
-            "libzstd-dev",
-            "libxml2-dev",
-            "g++",
-        ]),
-        is_installed: || has_bpf_linker() || has_package("llvm-22-dev") && has_package("libpolly-22-dev"),
-    },
-    Prerequisite {
-        purpose: Purpose::Ebpf,
-        name: "bpf-linker",
-        reason: "links the eBPF programs",
-        source: Source::Custom("cargo install, about a minute", install_linker),
-        is_installed: has_bpf_linker,
+        name: "a Rust compiler for BPF and bpf-linker",
+        reason: "build the eBPF programs",
+        source: Source::Custom(
+            "rustup or apt, and cargo install, about two minutes",
+            bpf::install,
+        ),
+        is_installed: bpf::is_installed,
     },
     Prerequisite {
         purpose: Purpose::TestRunner,
@@ -90,24 +77,45 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Nodes,
-        name: "dockerd and a docker CLI",
-        reason: "each node runs a dockerd of its own; the CLI drives them",
+        name: "dockerd",
+        reason: "each node runs a dockerd of its own",
         source: Source::Packages(&["docker.io"]),
-        is_installed: || in_path("dockerd") && in_path("containerd") && in_path("docker"),
+        is_installed: || in_path("dockerd") && in_path("containerd"),
+    },
+    Prerequisite {
+        purpose: Purpose::Nodes,
+        name: "the docker CLI",
+        reason: "drives the nodes",
+        source: Source::Packages(&["docker-cli|docker.io"]),
+        is_installed: has_docker_cli,
+    },
+    Prerequisite {
+        purpose: Purpose::Nodes,
+        name: "a static C library",
+        reason: "is a part of the program in the test images",
+        source: Source::Packages(&["libc6-dev"]),
+        is_installed: has_static_libc,
+    },
+    Prerequisite {
+        purpose: Purpose::Nodes,
+        name: "ps and sysctl",
+        reason: "dockerd and the tests run them",
+        source: Source::Packages(&["procps"]),
+        is_installed: || in_path("ps") && in_path("sysctl"),
     },
     Prerequisite {
         purpose: Purpose::Nodes,
         name: "a static busybox",
         reason: "the test images are built from it, so no registry is needed",
-        source: Source::Packages(&["busybox-static"]),
+        source: Source::Unpacked(&["busybox-static"]),
         is_installed: has_static_busybox,
     },
     Prerequisite {
         purpose: Purpose::Nodes,
-        name: "ip",
+        name: "ip and tc",
         reason: "links between the nodes",
         source: Source::Packages(&["iproute2"]),
-        is_installed: || in_path("ip"),
+        is_installed: || in_path("ip") && in_path("tc"),
     },
     Prerequisite {
         purpose: Purpose::Nodes,
@@ -475,16 +483,22 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         purpose: Purpose::VirtualMachine,
         name: "qemu",
         reason: "runs the other kernel",
-        source: Source::Packages(&["qemu-system-x86"]),
+        // qemu looks for its modules and firmware beside itself.
+        source: Source::Unpacked(&[
+            "qemu-system-x86",
+            "qemu-system-common",
+            "qemu-system-data",
+            "seabios",
+            "ipxe-qemu",
+        ]),
         is_installed: || in_path("qemu-system-x86_64"),
     },
     Prerequisite {
         purpose: Purpose::VirtualMachine,
         name: "virtiofsd",
         reason: "gives the guest this machine's files",
-        source: Source::Packages(&["virtiofsd"]),
-        // Debian 12 has it with qemu.
-        is_installed: || VIRTIOFSD.iter().any(|path| Path::new(path).exists()),
+        source: Source::Unpacked(&["virtiofsd|qemu-system-common"]),
+        is_installed: || virtiofsd().is_ok(),
     },
     Prerequisite {
         purpose: Purpose::VirtualMachine,
@@ -514,10 +528,17 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Vagrant,
-        name: "mkfs.ext4, qemu-img and a static busybox",
-        reason: "make the box, its initramfs and the test images",
-        source: Source::Packages(&["e2fsprogs", "qemu-utils", "busybox-static"]),
-        is_installed: || in_path("mkfs.ext4") && in_path("qemu-img") && has_static_busybox(),
+        name: "mkfs.ext4 and qemu-img",
+        reason: "make the box",
+        source: Source::Packages(&["e2fsprogs", "qemu-utils"]),
+        is_installed: || in_path("mkfs.ext4") && in_path("qemu-img"),
+    },
+    Prerequisite {
+        purpose: Purpose::Vagrant,
+        name: "a static busybox",
+        reason: "is in the initramfs and in the test images",
+        source: Source::Unpacked(&["busybox-static"]),
+        is_installed: has_static_busybox,
     },
     Prerequisite {
         purpose: Purpose::Arm64,
@@ -546,12 +567,9 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         purpose: Purpose::Arm64Machine,
         name: "qemu for arm64",
         reason: "runs the kernel for arm64",
-        source: Source::Packages(&["qemu-system-arm"]),
+        source: Source::Unpacked(&["qemu-system-arm", "qemu-system-common", "qemu-system-data"]),
         is_installed: || in_path("qemu-system-aarch64"),
     },
 ];
 
 const VAGRANT_PACKAGES: &[&str] = &["vagrant", "vagrant-libvirt", "libvirt-daemon", "libvirt-clients"];
-
-/// The path of virtiofsd in Debian 13 and later, and in Debian 12.
-pub const VIRTIOFSD: [&str; 2] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd"];

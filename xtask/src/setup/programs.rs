@@ -4,14 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
-use skep_tests::{command, target_dir, workspace};
+use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
+use skep_tests::{command, programs, target_dir, workspace};
 
 use crate::architecture::Architecture;
-use crate::bpf_toolchain::{Compiler, LLVM, check_linker};
 use crate::step;
 
-const BPF_LINKER_VERSION: &str = "0.12.0";
 const SEAWEEDFS: &str = "seaweedfs=4.18";
 const TRAEFIK: &str = "traefik=3.7";
 const COMPOSE: &str = "docker-compose=5.5";
@@ -27,47 +26,29 @@ pub const MDBOOK: LintTool = LintTool {
     version: "0.5.2",
 };
 
-/// Builds bpf-linker without optimisation, which takes a third of the time. LLVM does nearly all of the
-/// linker's work anyway.
-pub fn install_linker() -> Result<()> {
-    let arguments = [
-        "install",
-        "bpf-linker",
-        "--version",
-        BPF_LINKER_VERSION,
-        "--force",
-    ];
-    let mut command = step::cargo(&arguments);
-    command.args(["--no-default-features", "--features", &format!("llvm-{LLVM}")]);
-    // Without these its build script takes the first llvm-config in PATH.
-    let prefix = format!("/usr/lib/llvm-{LLVM}");
+/// Returns the command that installs a debug build into `root`. These tools run for seconds, and optimising
+/// them would take minutes.
+pub fn cargo_install(name: &str, version: &str, root: &Path) -> Command {
+    let mut command = step::cargo(&["install", name, "--version", version]);
     command
-        .env("LLVM_PREFIX", &prefix)
-        .env(format!("LLVM_SYS_{LLVM}1_PREFIX"), &prefix);
-    command
-        .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0")
-        .env("CARGO_PROFILE_RELEASE_LTO", "off");
-    step::compile("build bpf-linker", &mut command)
-}
-
-/// Installs a debug build without debug information. These tools run for seconds, and optimising them would
-/// take minutes.
-pub fn install_crate(name: &str, version: &str, options: &[&str]) -> Result<()> {
-    let arguments = [
-        "install",
-        name,
-        "--version",
-        version,
-        "--locked",
-        "--debug",
-        "--force",
-    ];
-    let mut command = step::cargo(&arguments);
-    command
-        .args(options)
+        .args(["--locked", "--debug", "--force", "--root"])
+        .arg(root)
         .env("CARGO_PROFILE_DEV_DEBUG", "0")
         .env("CARGO_INCREMENTAL", "0");
-    step::compile(&format!("build {name}"), &mut command)
+    command
+}
+
+/// Installs into `target/tools`, so that the user's own version of the tool stays.
+pub fn install_tool(name: &str, version: &str, options: &[&str]) -> Result<()> {
+    let mut cargo = cargo_install(name, version, &programs::tools_dir());
+    step::compile(&format!("build {name}"), cargo.args(options))
+}
+
+/// Fails if rustup must download nothing.
+pub fn may_download_rust() -> Result<()> {
+    let is_off = std::env::var("RUSTUP_AUTO_INSTALL").is_ok_and(|value| value == "0");
+    ensure!(!is_off, "RUSTUP_AUTO_INSTALL=0 allows no download");
+    Ok(())
 }
 
 /// A program that Debian 12 lacks, and that has the same name on conda-forge and on crates.io.
@@ -82,10 +63,12 @@ impl LintTool {
         let Self { name, version } = self;
         let directory = self.directory().display().to_string();
         if !in_path("micromamba") {
-            return install_crate(name, version, &["--root", &directory]);
+            return step::compile(
+                &format!("build {name}"),
+                &mut cargo_install(name, version, &self.directory()),
+            );
         }
-        let mut download = conda_forge(&directory, &format!("{name}={version}"));
-        step::run_quiet(&format!("download {name}"), &mut download)
+        conda_forge(&directory, &format!("{name}={version}"))
     }
 
     pub fn path(&self) -> PathBuf {
@@ -105,22 +88,23 @@ impl LintTool {
 pub fn install_arm64_library() -> Result<()> {
     let mut rustup = Command::new("rustup");
     rustup.args(["target", "add", &Architecture::Arm64.rust_target()]);
+    may_download_rust().with_context(|| format!("run `{}` yourself", command::describe(&rustup)))?;
     step::run_quiet("download the standard library", &mut rustup)
 }
 
 /// Debian has no small S3 server, so SeaweedFS comes from conda-forge.
 pub fn install_seaweedfs() -> Result<()> {
-    step::run_quiet("download SeaweedFS", &mut conda_forge("seaweedfs", SEAWEEDFS))
+    conda_forge("seaweedfs", SEAWEEDFS)
 }
 
 pub fn install_traefik() -> Result<()> {
-    step::run_quiet("download Traefik", &mut conda_forge("traefik", TRAEFIK))
+    conda_forge("traefik", TRAEFIK)
 }
 
 /// Debian 12 has only Compose 1. With `DOCKER_CONFIG=target/compose`, the docker CLI finds this plugin. It
 /// uses the classic builder, because Compose refuses the Buildx of conda-forge, which reports no version.
 pub fn install_compose() -> Result<()> {
-    step::run_quiet("download Docker Compose", &mut conda_forge("compose", COMPOSE))?;
+    conda_forge("compose", COMPOSE)?;
     Ok(std::os::unix::fs::symlink(
         "bin",
         target_dir().join("compose/cli-plugins"),
@@ -132,14 +116,18 @@ pub fn has_compose() -> bool {
 }
 
 pub fn install_docker_cli() -> Result<()> {
-    step::run_quiet(
-        "download the docker CLI",
-        &mut conda_forge("docker-cli", DOCKER_CLI),
-    )
+    conda_forge("docker-cli", DOCKER_CLI)
 }
 
-/// The command that installs a package into this directory of `target/`.
-fn conda_forge(directory: &str, package: &str) -> Command {
+/// Replaces this directory of `target/` with a package and its dependencies.
+fn conda_forge(directory: &str, package: &str) -> Result<()> {
+    /// Two micromambas that extract the same dependency damage their shared cache.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _guard = ONE_AT_A_TIME.lock();
+    let prefix = target_dir().join(directory);
+    if prefix.exists() {
+        std::fs::remove_dir_all(&prefix).with_context(|| format!("remove {}", prefix.display()))?;
+    }
     let mut micromamba = Command::new("micromamba");
     micromamba.args([
         "create",
@@ -148,11 +136,8 @@ fn conda_forge(directory: &str, package: &str) -> Command {
         "--channel",
         "conda-forge",
     ]);
-    micromamba
-        .arg(package)
-        .arg("--prefix")
-        .arg(target_dir().join(directory));
-    micromamba
+    micromamba.arg(package).arg("--prefix").arg(prefix);
+    step::run_quiet(&format!("download {package}"), &mut micromamba)
 }
 
 pub fn seaweedfs() -> bool {
@@ -170,14 +155,20 @@ pub fn has_arm64_library() -> bool {
     output(&mut rustc).is_some_and(|dir| Path::new(&dir).is_dir())
 }
 
-pub fn has_bpf_compiler() -> bool {
-    Compiler::find().is_ok()
+/// Podman and Docker Desktop for WSL install other programs with this name.
+pub fn has_docker_cli() -> bool {
+    output(Command::new("docker").arg("--version")).is_some_and(|text| text.starts_with("Docker version"))
 }
 
-pub fn has_bpf_linker() -> bool {
-    output(Command::new("bpf-linker").arg("--version"))
-        .is_some_and(|version| version.contains(BPF_LINKER_VERSION))
-        && check_linker().is_ok()
+pub fn has_static_libc() -> bool {
+    output(Command::new("cc").arg("-print-file-name=libc.a")).is_some_and(|path| path.starts_with('/'))
+}
+
+/// The first path is that of Debian 13 and later, and the second that of Debian 12.
+pub fn virtiofsd() -> Result<PathBuf> {
+    let installed = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd"].map(PathBuf::from);
+    let installed = installed.into_iter().find(|path| path.exists());
+    installed.map_or_else(|| programs::find("virtiofsd"), Ok)
 }
 
 /// nextest compares its own version with the minimum in `.config/nextest.toml`.
@@ -192,7 +183,7 @@ pub fn has_cargo_deb() -> bool {
 
 pub fn has_static_busybox() -> bool {
     // `ldd` fails for a statically linked program.
-    Path::new("/bin/busybox").exists() && output(Command::new("ldd").arg("/bin/busybox")).is_none()
+    programs::find("busybox").is_ok_and(|path| output(Command::new("ldd").arg(path)).is_none())
 }
 
 pub fn has_venv(python: &str) -> bool {
@@ -205,13 +196,8 @@ pub fn has_package(package: &str) -> bool {
     status.as_deref() == Some("installed")
 }
 
-/// Searches PATH and also the standard system directories, where daemons are installed.
 pub fn in_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let extra = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from);
-    std::env::split_paths(&path)
-        .chain(extra)
-        .any(|directory| directory.join(program).is_file())
+    programs::find(program).is_ok()
 }
 
 /// Standard output of a command that succeeded.

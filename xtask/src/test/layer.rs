@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use skep_tests::engine;
 
-use super::requirement::{BPF, CGROUPS, LINKS, LOOP_DEVICES, NAMESPACES, NFTABLES, Requirement};
+use crate::host::{LOOP_DEVICES, NAMESPACES, NODES, Requirement};
 use crate::setup::Purpose;
 
 /// A group of tests with the same needs.
@@ -175,15 +175,17 @@ impl Layer {
         }
     }
 
-    pub fn requirements(self) -> &'static [Requirement] {
+    pub fn requirements(self) -> Vec<Requirement> {
         match self {
-            Layer::Unit | Layer::Disks | Layer::Properties => &[],
-            Layer::Pages | Layer::Simulation => &[NAMESPACES],
-            Layer::Node | Layer::Cluster | Layer::Faults | Layer::Smoke => {
-                &[NAMESPACES, BPF, CGROUPS, LINKS, NFTABLES, LOOP_DEVICES]
-            }
-            _ => &[NAMESPACES, BPF, CGROUPS, LINKS, NFTABLES],
+            Layer::Unit | Layer::Disks | Layer::Properties => Vec::new(),
+            Layer::Pages | Layer::Simulation => vec![NAMESPACES],
+            Layer::Node | Layer::Cluster | Layer::Faults | Layer::Smoke => [NODES, &[LOOP_DEVICES]].concat(),
+            _ => NODES.into(),
         }
+    }
+
+    pub fn needs_root(self) -> bool {
+        !self.requirements().is_empty()
     }
 
     pub fn needs_ebpf_programs(self) -> bool {

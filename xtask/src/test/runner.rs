@@ -12,7 +12,7 @@ use super::layer::{Job, Layer};
 use super::summary::Outcome;
 use super::{slow, smoke};
 use crate::release::test_key;
-use crate::{package, step};
+use crate::{package, root, step};
 
 /// Unit tests at a time for each core. Many of them wait for sockets or child processes.
 const UNIT_TESTS_PER_CORE: usize = 2;
@@ -24,6 +24,8 @@ pub struct Runner {
     pub selection: Selection,
     /// Whether each test of a suite gets a new fixture.
     pub is_alone: bool,
+    /// Parts of the names of the tests to run. Empty for all tests.
+    pub filters: Vec<String>,
     /// The package of the previous release, if there is one.
     pub released: Option<PathBuf>,
     /// The file to which suites append their results.
@@ -85,6 +87,17 @@ impl Runner {
             for job in layer.jobs() {
                 for (name, mut command) in self.commands(*job)? {
                     self.set_environment(layer, &mut command);
+                    // A smoke run is an xtask, which becomes root by itself.
+                    if layer.needs_root() && *job != Job::Smoke {
+                        root::test_runner()?(&mut command);
+                    }
+                    if !self.filters.is_empty() {
+                        // Another target of the layer may have the tests.
+                        command
+                            .arg("--")
+                            .args(&self.filters)
+                            .env("NEXTEST_NO_TESTS", "warn");
+                    }
                     errors.extend(run(&name, &mut command).err().map(|error| format!("{error:#}")));
                 }
             }

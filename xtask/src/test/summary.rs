@@ -23,7 +23,7 @@ pub struct Outcome {
 
 pub struct Summary {
     pub outcomes: Vec<Outcome>,
-    /// Skipped layers, and the results of the tests in suites. nextest prints its own summaries.
+    /// The results of the tests in suites. nextest prints its own summaries.
     pub events: Vec<Event>,
 }
 

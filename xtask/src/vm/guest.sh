@@ -24,4 +24,4 @@ echo "skep-vm: begin"
 result=0
 eval "$COMMANDS"
 echo "skep-vm: end $result"
-/bin/busybox poweroff -f
+busybox poweroff -f

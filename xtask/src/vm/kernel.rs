@@ -82,8 +82,8 @@ impl Kernel {
 
     /// Whether the kernel has at least this major and minor version.
     pub fn is_at_least(&self, version: (u32, u32)) -> Result<bool> {
-        let own =
-            parse_version(&self.release).with_context(|| format!("{} is no kernel release", self.release))?;
+        let own = crate::host::kernel_version(&self.release)
+            .with_context(|| format!("{} is no kernel release", self.release))?;
         Ok(own >= version)
     }
 
@@ -100,11 +100,10 @@ impl Kernel {
     pub fn pack_initramfs(&self, initramfs: &Initramfs) -> Result<PathBuf> {
         let dir = self.root.join(initramfs.name);
         fs::create_dir_all(dir.join("modules"))?;
-        let busybox = self
-            .rootfs
-            .as_deref()
-            .unwrap_or(Path::new("/"))
-            .join("bin/busybox");
+        let busybox = match &self.rootfs {
+            Some(tree) => tree.join("bin/busybox"),
+            None => skep_tests::programs::find("busybox")?,
+        };
         fs::copy(&busybox, dir.join("busybox")).with_context(|| format!("copy {}", busybox.display()))?;
         fs::write(dir.join("init"), initramfs.init)?;
         fs::set_permissions(dir.join("init"), fs::Permissions::from_mode(0o755))?;
@@ -113,7 +112,7 @@ impl Kernel {
             fs::copy(file, dir.join(format!("modules/{index:02}-{name}")))
                 .with_context(|| format!("copy {}", file.display()))?;
         }
-        let pack = "find . | /bin/busybox cpio -o -H newc > \"$0.new\" && mv \"$0.new\" \"$0\"";
+        let pack = "find . | busybox cpio -o -H newc > \"$0.new\" && mv \"$0.new\" \"$0\"";
         let archive = dir.with_extension("cpio");
         output(
             Command::new("sh")
@@ -146,11 +145,6 @@ impl Kernel {
 /// Whether `package` is a path, and not the name of a package.
 fn is_file_name(package: &str) -> bool {
     package.contains('/') || Path::new(package).extension().is_some_and(|end| end == "deb")
-}
-
-fn parse_version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(|character: char| !character.is_ascii_digit());
-    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
 /// Unpacks the package `name` into a directory below `dir`, and returns that directory. For a metapackage,
@@ -215,14 +209,6 @@ fn output(command: &mut Command) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn versions_compare_as_numbers() {
-        assert_eq!(parse_version("6.1.0-59-cloud-amd64"), Some((6, 1)));
-        assert!(parse_version("6.12.122+deb12-cloud-amd64") > Some((6, 6)));
-        assert_eq!(parse_version("6.17-rc1"), Some((6, 17)));
-        assert_eq!(parse_version("modules"), None);
-    }
 
     #[test]
     fn a_package_is_a_file_or_a_name() {

@@ -11,7 +11,7 @@ use skep_tests::until;
 
 use super::kernel::{Initramfs, Kernel};
 use crate::architecture::Architecture;
-use crate::step;
+use crate::{root, step};
 
 const GUEST_SCRIPT: &str = include_str!("guest.sh");
 const INITRAMFS: Initramfs = Initramfs {
@@ -144,10 +144,7 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     };
     let memory = format!("memory-backend-memfd,id=memory,size={size},share=on");
     let files = format!("socket,id=files,path={}", socket_path(&machine.dir).display());
-    let mut command = step::with_pdeathsig(&Command::new(format!(
-        "qemu-system-{}",
-        kernel.architecture.machine_name()
-    )));
+    let mut command = as_root(format!("qemu-system-{}", kernel.architecture.machine_name()));
     command.args(["-nodefaults", "-no-reboot", "-nographic", "-serial", "stdio"]);
     command.args(["-machine", &format!("{board},memory-backend=memory"), "-cpu", cpu]);
     match machine.cpu_mode {
@@ -172,6 +169,11 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     }
     command.args(["-append", &line]).stdin(Stdio::null());
     command
+}
+
+/// virtiofsd reads all files of this machine, and only root can connect to it.
+fn as_root(program: impl AsRef<std::ffi::OsStr>) -> Command {
+    step::with_pdeathsig(&root::command(Command::new(program)))
 }
 
 /// Killed when dropped.
@@ -205,17 +207,13 @@ fn socket_path(dir: &Path) -> PathBuf {
 
 impl Virtiofsd {
     fn start(dir: &Path) -> Result<Self> {
-        let program = crate::setup::VIRTIOFSD
-            .iter()
-            .find(|path| Path::new(path).exists());
-        let program = program.context("virtiofsd is missing")?;
         let socket = socket_path(dir);
         match fs::remove_file(&socket) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
         }
         let log = fs::File::create(dir.join("virtiofsd.log"))?;
-        let mut command = step::with_pdeathsig(&Command::new(program));
+        let mut command = as_root(crate::setup::virtiofsd()?);
         command.arg(format!("--socket-path={}", socket.display()));
         command.args(["-o", "source=/", "-o", "sandbox=chroot", "-o", "cache=always"]);
         let mut process = Process::start(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;

@@ -45,6 +45,7 @@ pub fn get(dir: &Path, architecture: Architecture, kernel: &str) -> Result<PathB
     let mut mmdebstrap = Command::new("mmdebstrap");
     mmdebstrap.args([
         "--variant=extract",
+        "--mode=chrootless",
         "--architectures",
         architecture.debian_name(),
         "--include",

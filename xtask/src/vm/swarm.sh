@@ -32,10 +32,10 @@ patiently grep 'successfully booted' /tmp/containerd.log
 start dockerd --containerd /run/containerd/containerd.sock
 patiently responds /run/docker.sock
 mkdir -p /tmp/image/bin /tmp/image/www
-cp /bin/busybox /tmp/image/bin/
+cp "$(command -v busybox)" /tmp/image/bin/
 echo hello >/tmp/image/www/index.html
 tar --create --directory /tmp/image . | docker import - web >/dev/null
-pages=$(/bin/busybox awk '/^KernelPageSize/ { print $2; exit }' /proc/self/smaps)
+pages=$(busybox awk '/^KernelPageSize/ { print $2; exit }' /proc/self/smaps)
 [ -e /sys/kernel/btf/vmlinux ] && btf=with || btf=without
 passed "Docker runs on $(uname -mr), with pages of $pages KiB and $btf BTF"
 

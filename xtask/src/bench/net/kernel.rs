@@ -24,6 +24,15 @@ pub struct Kernel {
 }
 
 impl Kernel {
+    pub fn with_all_features() -> Self {
+        Self {
+            release: String::new(),
+            has_ipvs: true,
+            has_esp: true,
+            has_wireguard: true,
+        }
+    }
+
     pub fn detect() -> Result<Self> {
         let release =
             fs::read_to_string("/proc/sys/kernel/osrelease").context("read the kernel's release")?;

@@ -1,6 +1,9 @@
 //! Shows the eBPF programs' time per packet, with few and with many services, and compares it with the goals.
 //! `ebpf/programs/tests/ebpf/benchmarks.rs` takes the measurement.
 
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -9,14 +12,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skep_tests::command;
 
+use crate::architecture::Architecture;
 use crate::bench::goal::{Bound, describe, format_ratio, goal_cells, interval_json};
 use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
-use crate::step;
+use crate::build_agent;
 
 /// The name that `--only` matches.
 pub const NAME: &str = "programs";
-/// Includes the time to build the tests.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const SERVICE_COUNTS: [u32; 4] = [10, 100, 1000, 10_000];
 /// The goal for the cost with the most services, relative to the cost with the fewest.
@@ -39,6 +42,17 @@ pub struct Cost {
     instructions: Option<f64>,
 }
 
+/// Builds the tests that [`measure`] runs.
+pub fn build() -> Result<()> {
+    let program = build_agent::test_program("ebpf", Architecture::NATIVE)?;
+    fs::write(path_file(), program).with_context(|| format!("write {}", path_file().display()))
+}
+
+/// The file with the path of the tests. Root must not ask cargo for that path.
+fn path_file() -> PathBuf {
+    skep_tests::target_dir().join("ebpf-tests.path")
+}
+
 pub fn run(smoke: bool) -> Result<Vec<Cost>> {
     measure("benchmarks::packet_cost", smoke)
 }
@@ -46,18 +60,8 @@ pub fn run(smoke: bool) -> Result<Vec<Cost>> {
 /// Runs an eBPF test that measures with BPF_PROG_TEST_RUN, because only those tests can fill the tables by
 /// hand. The test prints one JSON object per measurement.
 pub fn measure<T: DeserializeOwned>(test: &str, smoke: bool) -> Result<Vec<T>> {
-    let mut command = step::cargo(&[
-        "test",
-        "--locked",
-        "--workspace",
-        "--test",
-        "ebpf",
-        "--",
-        "--ignored",
-        "--nocapture",
-        "--exact",
-        test,
-    ]);
+    let mut command = Command::new(fs::read_to_string(path_file()).context("find the eBPF tests")?);
+    command.args(["--ignored", "--nocapture", "--exact", test]);
     if smoke {
         command.env("SKEP_BENCH_SMOKE", "1");
     }

@@ -13,7 +13,6 @@ use crate::bench::agent::Agent;
 use crate::bench::goal::{self, Bound};
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::Median;
-use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 /// The title and the key of each row, and the goal for the ratio of the large swarm to the small one.
@@ -37,9 +36,7 @@ pub fn run(
     dir: &Path,
     run_program: fn(&mut Command) -> Result<Value>,
 ) -> Result<()> {
-    require_root("measuring")?;
-    setup::run(Purpose::BENCH, false)?;
-    let binary = agent.binary()?;
+    let binary = agent.prepare(|| Ok(()))?;
     let measure = |nodes: u32| {
         step::timed(&format!("a real node among {nodes} light nodes"), || {
             let cluster = Cluster::builder("scale").agent(binary.clone()).build()?;
