@@ -5,5 +5,5 @@ COPY --from=docker:28.2.2-cli /usr/local/bin/docker /usr/local/bin/docker
 # `cargo xtask setup` installs the S3 server with it.
 COPY --from=mambaorg/micromamba:2.3.2 /bin/micromamba /usr/local/bin/micromamba
 ENV RUSTUP_TOOLCHAIN=1.95.0
-RUN rustup component add clippy rustfmt && git config --system safe.directory /skep
+RUN rustup component add clippy rustfmt && git config --system safe.directory '*'
 WORKDIR /skep

@@ -16,6 +16,23 @@ jobs:
     with:
       all: true
 
+  # The README's two commands, as the runner's user and with the runner's own Docker and rustup.
+  ubuntu:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Free disk space for the build
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - run: cargo xtask demo
+      - run: cargo xtask test
+      - name: No file belongs to root
+        run: |
+          found=$(find . ~/.cargo ~/.rustup -user root)
+          [ -z "$found" ] || { echo "$found"; exit 1; }
+
   more:
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
@@ -35,6 +52,10 @@ jobs:
             arguments: test fuzz --minutes 10 --seed $SEED
           - name: each test alone
             arguments: test --alone node cluster swarm web topologies oracle ingress
+          - name: a user on a new Debian 13
+            arguments: new-host
+          - name: root on a new Debian 12
+            arguments: new-host --release bookworm --root
           - name: Vagrant
             arguments: vagrant
           - name: Linux 6.1

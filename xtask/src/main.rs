@@ -12,6 +12,7 @@ mod environment;
 mod files;
 mod host;
 mod lint;
+mod new_host;
 mod package;
 mod prebuild;
 mod release;
@@ -73,6 +74,8 @@ enum Command {
     Vm(vm::Options),
     /// Brings up the Vagrant testbed with two kernels, checks the swarm, and destroys it.
     Vagrant(vagrant::Options),
+    /// Runs `demo` and `test` in a minimal Debian, and checks that they harm nothing there.
+    NewHost(new_host::Options),
     /// Starts programs as root for another xtask, which starts this command with sudo.
     #[command(hide = true)]
     RootHelper(root::helper::Options),
@@ -114,6 +117,7 @@ fn run() -> anyhow::Result<()> {
             }
             setup::run(Purpose::DEVELOPMENT, dry_run)
         }
+        Command::NewHost(options) => new_host::run(&options),
         Command::RootHelper(options) => root::helper::run(&options),
         Command::BuildEbpf => setup::run_only(&[Purpose::Ebpf], false).and_then(|()| build_ebpf::run()),
         Command::Files { words } => files::run(&words),
