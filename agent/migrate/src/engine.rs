@@ -11,6 +11,7 @@ mod docker_daemon;
 mod docker_services;
 mod downtime_probe;
 mod drain;
+mod empty_volumes;
 mod encrypted_state;
 mod engine_api;
 mod host_firewall;

@@ -5,7 +5,7 @@
 //!   them with the managers' record.
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
 //! - `removal.rs` tells the managers of `docker volume rm`. `seen_volumes.rs` tells a volume that was removed
-//!   from one whose disk may not be mounted.
+//!   from one whose disk may not be mounted. `local/last_seen.rs` does so for a volume that is empty.
 //! - `names.rs` tells the managers the names of the node's volumes, including those without a record.
 //! - `choose_command.rs` serves `skep volume choose` on a manager.
 
@@ -36,6 +36,7 @@ use self::seen_volumes::SeenVolumes;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
+use crate::local::last_seen::LastSeen;
 use crate::replication;
 
 /// The time between two scans while all volumes are in place.
@@ -208,6 +209,9 @@ impl Node {
                 return Ok(VolumeState::Unreadable);
             }
         };
+        if disk.has_data && disk.was_empty {
+            crate::local::verify::remember(&self.store, name).await?;
+        }
         disk.was_seen = self.seen.lock().contains(&assignment.expected.id);
         let state = verify_on_node::state(assignment, &disk);
         if disk.exists && state != VolumeState::Absent {
@@ -218,7 +222,7 @@ impl Node {
                 Some(verify_on_node::marker(assignment, &disk))
             }
             // The data has moved to another directory, such as a new disk. The marker must record that one.
-            Step::Use if disk.is_other_dir && disk.has_data => disk.marker,
+            Step::Use if disk.is_other_dir => disk.marker,
             _ => None,
         };
         if let Some(marker) = marker {
@@ -262,6 +266,10 @@ impl Host for Node {
             });
         }
         let data_root = self.data_root().await?;
+        let last_seen = LastSeen::new(&self.store.state_dir);
+        if let Err(error) = in_place(|| last_seen.prune(&data_root, assignments.volumes.keys())) {
+            tracing::warn!(error = %chain(&error), "cannot forget removed volumes");
+        }
         let standbys_dir = replication::store::standbys_dir(&data_root, &self.context.cluster_id);
         // A failure to list the markers is not fatal, because the volumes' states must reach the managers
         // even if the disk is dead.

@@ -2,6 +2,7 @@
 
 pub mod data_dirs;
 pub mod inventory;
+pub mod last_seen;
 pub(crate) mod marker;
 pub(crate) mod path_safety;
 pub(crate) mod paths;

@@ -23,7 +23,7 @@ use super::engine_api::EngineApi;
 use super::multi_host::MigrationRecord;
 use super::status_report::{self, Counts};
 use super::swarm_dir_reader::SwarmReader;
-use super::{inventory, prune_holds, swarm_dir_backup};
+use super::{empty_volumes, inventory, prune_holds, swarm_dir_backup};
 use crate::core::plan_output;
 use crate::core::translate::node_named;
 
@@ -52,6 +52,7 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
     } else if is_member(&agent_api::get("/info").await?) {
         leave_skep().await?;
     }
+    empty_volumes::record().await?;
     say!(
         "This host is in no swarm. Its volumes and images are protected from pruning until `skep migrate release`."
     );

@@ -10,17 +10,26 @@ use skep_host::say;
 use super::engine_api::EngineApi;
 use crate::core::inventory::{Inventory, TaskContainer, anonymous_volumes};
 
-pub async fn read() -> anyhow::Result<Inventory> {
-    let api = EngineApi::local();
-    let volumes = api.get("/volumes").await?;
-    let images = api.get("/images/json").await?;
+/// The volumes whose data exists only on this host.
+pub async fn local_volumes() -> anyhow::Result<Vec<Value>> {
+    let volumes = EngineApi::local().get("/volumes").await?;
     let is_local = |volume: &&Value| {
         volume["Driver"] == "local"
             && volume["Options"]
                 .as_object()
                 .is_none_or(|options| options.is_empty())
     };
-    let volumes = list(&volumes["Volumes"]).iter().filter(is_local);
+    Ok(list(&volumes["Volumes"])
+        .iter()
+        .filter(is_local)
+        .cloned()
+        .collect())
+}
+
+pub async fn read() -> anyhow::Result<Inventory> {
+    let api = EngineApi::local();
+    let volumes = local_volumes().await?;
+    let images = api.get("/images/json").await?;
     let images = list(&images);
     let names = images
         .iter()
@@ -41,7 +50,7 @@ pub async fn read() -> anyhow::Result<Inventory> {
     }
     Ok(Inventory {
         tasks,
-        local_volumes: volumes.map(|volume| text(&volume["Name"])).collect(),
+        local_volumes: volumes.iter().map(|volume| text(&volume["Name"])).collect(),
         images: names.map(text).collect(),
         local_images: local_images.map(|image| text(&image["Id"])).collect(),
     })

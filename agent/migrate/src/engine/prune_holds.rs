@@ -15,7 +15,7 @@ use skep_host::say;
 use skep_orchestrator::state::ClusterState;
 
 use super::engine_api::{EngineApi, EngineApiError};
-use super::inventory;
+use super::{empty_volumes, inventory};
 use crate::core::inventory::Inventory;
 use crate::core::prune_protection::{Hold, missing, retained};
 
@@ -37,10 +37,11 @@ pub fn service_images(state: &ClusterState) -> BTreeSet<String> {
         .collect()
 }
 
-/// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Returns the
-/// host's inventory. Idempotent, even after an error.
+/// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Records which
+/// volumes are empty, and returns the host's inventory. Idempotent, even after an error.
 pub async fn acquire(images: &BTreeSet<String>) -> anyhow::Result<Inventory> {
     let inventory = inventory::read().await?;
+    empty_volumes::record().await?;
     let existing = parse_holds(&inventory::containers().await?)?;
     let new = missing(&inventory, &image_ids(images).await?, &existing);
     if !new.is_empty() {

@@ -29,7 +29,9 @@ use super::encrypted_state::SealedState;
 use super::status_report::{self, Counts};
 use super::swarm_dir_reader::SwarmReader;
 use super::verify::{self, BaselineFile};
-use super::{docker_services, downtime_probe, drain, inventory, prune_holds, swarm_dir_backup};
+use super::{
+    docker_services, downtime_probe, drain, empty_volumes, inventory, prune_holds, swarm_dir_backup,
+};
 use crate::core::plan_output;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{Translation, restore_tasks};
@@ -168,6 +170,7 @@ async fn leave_docker(
     consent: &ConsentOptions,
 ) -> anyhow::Result<Translation> {
     drain::in_docker(old).await.context(MIGRATION_INCOMPLETE)?;
+    empty_volumes::record().await.context(MIGRATION_INCOMPLETE)?;
     stop_docker().await.context(MIGRATION_INCOMPLETE)?;
     let error = match detach_swarm_dir(reader, swarm_dir, consent) {
         Ok(translated) => return Ok(translated),

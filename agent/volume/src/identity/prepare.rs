@@ -21,7 +21,7 @@ use skep_model::{
     VolumeJobPhase, VolumeMarker, VolumeSource,
 };
 use skep_orchestrator::volume_data::bind_mounts::is_within;
-use skep_orchestrator::volume_data::records::verify_on_node::{Step, marker, step};
+use skep_orchestrator::volume_data::records::verify_on_node::{DiskState, Step, marker, step};
 use skep_storage::backups::Work;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
@@ -31,7 +31,7 @@ use crate::backups::worker_client::run_worker;
 use crate::error::VolumeError;
 use crate::local::data_dirs::Store;
 use crate::local::paths::{RetainReason, rename};
-use crate::local::verify::{inspect, mark, read_state};
+use crate::local::verify::{inspect, mark, read_state, remember};
 
 /// The delay before a failed download is retried. A storage provider may charge for each attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -181,12 +181,29 @@ impl Preparer {
             )
         {
             // A plugin's volume may have taken the name.
-            disk = read_state(name, self.store.find_in_any_driver(name).await?).await?;
+            disk = read_state(&self.store, name, self.store.find_in_any_driver(name).await?).await?;
         }
-        match step(assignment, &disk) {
+        self.run_step(assignments, assignment, mount, &disk, failure)
+            .await?;
+        match disk.exists {
+            true => remember(&self.store, name).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn run_step(
+        &self,
+        assignments: &Assignments,
+        assignment: &VolumeAssignment,
+        mount: &Mount,
+        disk: &DiskState,
+        failure: &mut Failure,
+    ) -> Result<(), VolumeError> {
+        let name = &assignment.expected.name;
+        match step(assignment, disk) {
             Step::Use | Step::Create => Ok(()),
             Step::Wait(reason) => Err(VolumeError::permanent(reason)),
-            Step::Mark => match mark(&self.store, marker(assignment, &disk)).await {
+            Step::Mark => match mark(&self.store, marker(assignment, disk)).await {
                 // The data is correct, and only its marker could not be written. A full disk or a read-only
                 // parent directory must not block the task.
                 Err(error)

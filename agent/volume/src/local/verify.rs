@@ -4,13 +4,14 @@
 use std::path::PathBuf;
 
 use skep_common::FileError;
-use skep_common::blocking::blocking;
+use skep_common::blocking::{blocking, in_place};
 use skep_host::error_format::chain;
 use skep_manager::ClientError;
 use skep_model::{ReportVolumes, VolumeAssignment, VolumeMarker, VolumeReportKind};
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 use skep_orchestrator::volume_data::records::verify_on_node::{self, DiskState, Step, step};
 
+use super::last_seen::LastSeen;
 use super::marker;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
@@ -19,15 +20,20 @@ use crate::local::paths::{exists, has_data};
 
 /// Reads a volume's state from disk. The outer error comes from Docker, and the inner one from the disk.
 pub async fn inspect(store: &Store, name: &str) -> Result<Result<DiskState, FileError>, VolumeError> {
-    Ok(read_state(name, store.find(name).await?).await)
+    Ok(read_state(store, name, store.find(name).await?).await)
 }
 
 /// Reads the state of the volume at this location.
-pub async fn read_state(name: &str, found: Option<VolumeLocation>) -> Result<DiskState, FileError> {
+pub async fn read_state(
+    store: &Store,
+    name: &str,
+    found: Option<VolumeLocation>,
+) -> Result<DiskState, FileError> {
     let Some(found) = found else {
         return Ok(DiskState::default());
     };
     let name = name.to_string();
+    let last_seen = LastSeen::new(&store.state_dir);
     let read = move || {
         // A volume is external if its data is not on this node, or if it is a bind mount of a single file.
         if !found.is_local || found.live.is_file() {
@@ -42,10 +48,26 @@ pub async fn read_state(name: &str, found: Option<VolumeLocation>) -> Result<Dis
             has_data: has_data(&found.live)?,
             marker: marker::read(&name, &found.live)?,
             is_other_dir: marker::is_for_other_dir(&name, &found.live)?,
+            was_empty: last_seen.was_empty(&name, &found.live),
             was_seen: false,
         })
     };
     blocking(read).await
+}
+
+/// Stores what the volume's directory looks like now. Only logs a failure to write, because a full state
+/// directory must not block a task.
+pub async fn remember(store: &Store, name: &str) -> Result<(), VolumeError> {
+    if let Some(found) = store.find(name).await?
+        && let Err(error) = in_place(|| LastSeen::new(&store.state_dir).replace(name, &found.live))
+    {
+        tracing::warn!(
+            volume = name,
+            error = format!("{error:#}"),
+            "cannot store whether a volume is empty"
+        );
+    }
+    Ok(())
 }
 
 /// Writes a marker beside the volume's data.
@@ -100,7 +122,7 @@ async fn checked_marker(
 ) -> Result<VolumeMarker, VolumeError> {
     let name = &expected.name;
     let disk = inspect(store, name).await??;
-    let is_mounted = disk.exists && (disk.has_data || !disk.is_other_dir);
+    let is_mounted = disk.exists && (disk.has_data || disk.was_empty || !disk.is_other_dir);
     let marker = disk.marker.filter(|_| is_mounted).and_then(check);
     marker.ok_or_else(|| VolumeError::permanent(format!("{name} was replaced while it was being copied")))
 }

@@ -298,3 +298,24 @@ fn a_node_uses_only_data_with_the_expected_marker() {
         "Restore Restore Restore Use Restore Restore Mark Wait"
     );
 }
+
+#[test]
+fn an_empty_directory_is_missing_unless_it_was_empty_before() {
+    let item = VolumeAssignment {
+        is_established: true,
+        state: VolumeState::InPlace.into(),
+        ..VolumeAssignment::default()
+    };
+    // A migrated volume has no marker, and a copied one has that of another directory.
+    for (marker, expected) in [(None, Step::Mark), (Some(item.expected.clone()), Step::Use)] {
+        let mut disk = DiskState {
+            exists: true,
+            is_other_dir: marker.is_some(),
+            marker,
+            ..DiskState::default()
+        };
+        assert!(matches!(step(&item, &disk), Step::Wait(_)));
+        disk.was_empty = true;
+        assert_eq!(step(&item, &disk), expected);
+    }
+}

@@ -1,5 +1,5 @@
 //! Starts Docker without the disk of a database's volume, and removes the database's node. The database must
-//! never start empty in silence.
+//! never start empty in silence, and must not wait for a volume that was empty before.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::health::{Repair, check_fault_among_others, wait_for_fault, wait_until_healthy};
@@ -27,6 +27,12 @@ fn run() -> Result<()> {
              --mount src=db,dst=/db busybox sleep 10000",
         )?;
         fixture.wait_for_data(2, "")?;
+        fixture
+            .empty_volume_is_copied()
+            .context("an empty volume is copied")?;
+        fixture
+            .empty_disk_is_hidden()
+            .context("an empty disk is not mounted")?;
         fixture.shell("echo saved >db/_data/file")?;
         fixture.docker("node update --availability active node1")?;
         fixture
@@ -77,14 +83,33 @@ impl Fixture {
         })
     }
 
-    /// Restarts Docker after `hide`, while the node is drained. Checks that the task waits until `mount` has run.
-    fn hide_and_mount(&self, hide: &str, mount: &str) -> Result<()> {
+    /// Runs the script while the node is drained and Docker is stopped.
+    fn restart_after(&self, script: &str) -> Result<()> {
         self.docker("node update --availability drain node2")?;
         wait_for_text("[]", || {
             Ok(format!("{:?}", swarm::containers(&self.cluster, "db")?))
         })?;
-        self.worker().without_dockerd(|| self.shell(hide))?;
-        self.docker("node update --availability active node2")?;
+        self.worker().without_dockerd(|| self.shell(script))?;
+        self.docker("node update --availability active node2").map(drop)
+    }
+
+    fn empty_volume_is_copied(&self) -> Result<()> {
+        self.restart_after("mv db ../original; cp -a ../original db")?;
+        self.wait_for_data(2, "")
+    }
+
+    fn empty_disk_is_hidden(&self) -> Result<()> {
+        self.restart_after("mkdir ../disk; mount --bind ../disk db/_data")?;
+        self.wait_for_data(2, "")?;
+        self.restart_after("umount db/_data")?;
+        let choose = || skep(self.manager(), "volume choose db node:node2 --yes").map(drop);
+        check_fault_among_others(self.manager(), ABSENT, Repair::By(&choose))?;
+        self.wait_for_data(2, "")
+    }
+
+    /// Checks that the task waits after `hide`, until `mount` has run.
+    fn hide_and_mount(&self, hide: &str, mount: &str) -> Result<()> {
+        self.restart_after(hide)?;
         wait_for_fault(self.manager(), ABSENT)?;
         wait_for_text("one of: empty", || self.docker("service ps --no-trunc db"))?;
         ensure!(swarm::containers(&self.cluster, "db")?.is_empty());

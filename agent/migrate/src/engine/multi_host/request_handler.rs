@@ -36,7 +36,7 @@ use crate::engine::docker_daemon::{
 };
 use crate::engine::engine_api::EngineApi;
 use crate::engine::host_firewall::host_rules;
-use crate::engine::{downtime_probe, inventory, prune_holds, swarm_dir_backup};
+use crate::engine::{downtime_probe, empty_volumes, inventory, prune_holds, swarm_dir_backup};
 use crate::io::udp_probes::{self, ProbeListener};
 
 /// The lock file that is held while the host switches swarms. It is needed because the process of an
@@ -274,6 +274,9 @@ async fn start_services(swarm_dir: &Path) -> anyhow::Result<()> {
 async fn leave_docker(swarm_dir: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     if is_in_docker_swarm(swarm_dir) {
+        // An earlier attempt may have stopped Docker.
+        start_docker().await?;
+        empty_volumes::record().await?;
         stop_docker().await?;
         rename(swarm_dir, &saved_swarm_dir(swarm_dir))?;
     }

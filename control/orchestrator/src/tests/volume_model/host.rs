@@ -61,6 +61,8 @@ impl Host {
             has_data: self.data(name).is_some(),
             marker: dir.and_then(|dir| dir.marker.clone()),
             is_other_dir: dir.is_some_and(|dir| dir.is_other_dir),
+            // Every container of the model writes to its volumes.
+            was_empty: false,
             was_seen: false,
         }
     }

@@ -15,6 +15,9 @@ pub struct DiskState {
     pub marker: Option<VolumeMarker>,
     /// Whether the marker was written for another directory, such as the root of a disk that was mounted here.
     pub is_other_dir: bool,
+    /// Whether the directory exists, was empty when a task last started, and has not been seen with content
+    /// since. False if it was a mount point or a link then, and is another directory now.
+    pub was_empty: bool,
     /// Whether the node has seen the volume since Docker last started. Only the node's scan knows this, so a
     /// task on a missing volume waits until the managers have the scan's result.
     pub was_seen: bool,
@@ -82,7 +85,7 @@ pub fn marker(assignment: &VolumeAssignment, disk: &DiskState) -> VolumeMarker {
 }
 
 /// Whether the volume has no data, and a disk that is not mounted may be the reason. A volume is known to be
-/// gone only if it vanished while Docker ran.
+/// gone only if it vanished while Docker ran. A volume that was empty before lacks nothing.
 fn is_absent(assignment: &VolumeAssignment, disk: &DiskState) -> bool {
     let was_here = !matches!(
         assignment.state(),
@@ -92,7 +95,7 @@ fn is_absent(assignment: &VolumeAssignment, disk: &DiskState) -> bool {
         Some(_) => disk.is_other_dir,
         None => was_here && !disk.was_seen,
     };
-    assignment.is_established && !disk.has_data && may_be_unmounted
+    assignment.is_established && !disk.has_data && !disk.was_empty && may_be_unmounted
 }
 
 /// Returns the marker on disk, if it belongs to this volume and the directory exists.

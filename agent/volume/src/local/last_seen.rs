@@ -1,0 +1,233 @@
+//! Remembers what each volume's directory looked like, to tell a volume that stays empty from the mount point
+//! of a disk that is not mounted. Every function here blocks.
+//!
+//! The entries are in the state directory, because Docker's data root may be on that disk. A volume without an
+//! entry is not known to be empty, so a lost entry never lets a task start without its data.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use skep_common::{FileContext, FileError, disk, if_found};
+use skep_orchestrator::trusted_roots::digest;
+
+use super::paths::{has_data, is_on_other_mount};
+
+/// Serializes changes, so that an older observation does not replace a newer one.
+static WRITE_LOCK: Mutex<()> = Mutex::new(());
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+struct Entry {
+    inode: u64,
+    has_data: bool,
+    /// Whether the path is a mount point or a symbolic link.
+    is_redirected: bool,
+}
+
+impl Entry {
+    /// Returns `None` if the directory does not exist.
+    fn observe(live: &Path) -> anyhow::Result<Option<Entry>> {
+        let Some(metadata) = if_found(fs::metadata(live)).on_file("inspect", live)? else {
+            return Ok(None);
+        };
+        Ok(Some(Entry {
+            inode: metadata.ino(),
+            has_data: has_data(live)?,
+            is_redirected: live.is_symlink() || is_on_other_mount(live, live.parent().unwrap_or(live))?,
+        }))
+    }
+
+    fn is_same_dir(self, other: Entry) -> bool {
+        (self.inode, self.is_redirected) == (other.inode, other.is_redirected)
+    }
+
+    fn is_plain_and_empty(self) -> bool {
+        !self.has_data && !self.is_redirected
+    }
+}
+
+/// The entries of this host. In all methods, `live` is the directory that containers mount.
+pub struct LastSeen {
+    dir: PathBuf,
+}
+
+impl LastSeen {
+    pub fn new(state_dir: &Path) -> LastSeen {
+        let dir = state_dir.join("volumes-seen");
+        LastSeen { dir }
+    }
+
+    /// Whether the volume was last seen empty. A mount point or a link must still lead to the same directory.
+    pub(crate) fn was_empty(&self, volume: &str, live: &Path) -> bool {
+        let check = || -> anyhow::Result<bool> {
+            let Some(old) = self.read(volume)?.filter(|old| !old.has_data) else {
+                return Ok(false);
+            };
+            Ok(Entry::observe(live)?.is_some_and(|new| !old.is_redirected || old.is_same_dir(new)))
+        };
+        check().unwrap_or_else(|error| {
+            tracing::warn!(
+                volume,
+                error = format!("{error:#}"),
+                "cannot tell whether a volume was empty"
+            );
+            false
+        })
+    }
+
+    /// Stores the directory's state, unless an empty directory has replaced one that may have had data.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read, or if the entry cannot be written.
+    pub fn update(&self, volume: &str, live: &Path) -> anyhow::Result<()> {
+        self.store(volume, live, |old, new| {
+            new.has_data || old.is_plain_and_empty() || old.is_same_dir(new)
+        })
+    }
+
+    /// Stores the state of a directory that is known to be the right one.
+    pub(crate) fn replace(&self, volume: &str, live: &Path) -> anyhow::Result<()> {
+        self.store(volume, live, |_, _| true)
+    }
+
+    fn store(&self, volume: &str, live: &Path, may_replace: fn(Entry, Entry) -> bool) -> anyhow::Result<()> {
+        let _writing = WRITE_LOCK.lock();
+        let Some(new) = Entry::observe(live)? else {
+            return Ok(());
+        };
+        if self
+            .read(volume)?
+            .is_some_and(|old| old == new || !may_replace(old, new))
+        {
+            return Ok(());
+        }
+        let path = self.path(volume);
+        disk::create_dir_all(&self.dir).on_file("create", &self.dir)?;
+        let written = disk::replace(&path, json!(new).to_string().as_bytes());
+        if written.is_err() {
+            // The old entry may say that the volume is empty. A removal works on a full disk too.
+            disk::remove(&path).on_file("remove", &path)?;
+        }
+        Ok(written.on_file("write", &path)?)
+    }
+
+    /// Removes the entries of the volumes that are neither `assigned` nor in Docker's data root.
+    pub(crate) fn prune<'a>(
+        &self,
+        data_root: &Path,
+        assigned: impl Iterator<Item = &'a String>,
+    ) -> Result<(), FileError> {
+        let _writing = WRITE_LOCK.lock();
+        let list = |dir: &Path| {
+            if_found(disk::list(dir))
+                .on_file("list", dir)
+                .map(Option::unwrap_or_default)
+        };
+        let mut unused = BTreeSet::from_iter(list(&self.dir)?);
+        for name in assigned {
+            unused.remove(&self.path(name));
+        }
+        if !unused.is_empty() {
+            for dir in list(&data_root.join("volumes"))? {
+                unused.remove(&self.path(&dir.file_name().unwrap_or_default().to_string_lossy()));
+            }
+        }
+        unused
+            .iter()
+            .try_for_each(|path| disk::remove(path).on_file("remove", path))
+    }
+
+    /// Returns `None` if the entry is missing or damaged.
+    fn read(&self, volume: &str) -> Result<Option<Entry>, FileError> {
+        let path = self.path(volume);
+        let bytes = if_found(disk::read(&path)).on_file("read", &path)?;
+        Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+    }
+
+    fn path(&self, volume: &str) -> PathBuf {
+        self.dir.join(hex::encode(&digest(volume)[..16]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn empty_volume() -> (TempDir, LastSeen, PathBuf) {
+        let root = tempfile::tempdir().unwrap();
+        let (seen, live) = (LastSeen::new(root.path()), root.path().join("volumes/db/_data"));
+        fs::create_dir_all(&live).unwrap();
+        assert!(!seen.was_empty("db", &live));
+        seen.update("db", &live).unwrap();
+        (root, seen, live)
+    }
+
+    fn swap_for_empty_dir(dir: &Path) {
+        fs::rename(dir, dir.with_extension("old")).unwrap();
+        fs::create_dir(dir).unwrap();
+    }
+
+    #[test]
+    fn an_empty_directory_may_replace_only_an_empty_one() {
+        for has_data in [false, true] {
+            let (_root, seen, live) = empty_volume();
+            if has_data {
+                fs::write(live.join("file"), "").unwrap();
+            }
+            seen.update("db", &live).unwrap();
+            swap_for_empty_dir(&live);
+            assert_eq!(seen.was_empty("db", &live), !has_data);
+            seen.update("db", &live).unwrap();
+            assert_eq!(seen.was_empty("db", &live), !has_data);
+            seen.replace("db", &live).unwrap();
+            assert!(seen.was_empty("db", &live));
+        }
+    }
+
+    #[test]
+    fn a_task_may_empty_its_volume() {
+        let (_root, seen, live) = empty_volume();
+        fs::write(live.join("socket"), "").unwrap();
+        seen.update("db", &live).unwrap();
+        fs::remove_file(live.join("socket")).unwrap();
+        seen.update("db", &live).unwrap();
+        assert!(seen.was_empty("db", &live));
+    }
+
+    #[test]
+    fn a_link_must_lead_to_the_same_directory() {
+        let (root, seen, live) = empty_volume();
+        let disk = root.path().join("disk");
+        fs::rename(&live, &disk).unwrap();
+        std::os::unix::fs::symlink(&disk, &live).unwrap();
+        seen.update("db", &live).unwrap();
+        assert!(seen.was_empty("db", &live));
+        swap_for_empty_dir(&disk);
+        seen.update("db", &live).unwrap();
+        assert!(!seen.was_empty("db", &live));
+    }
+
+    #[test]
+    fn a_failed_write_leaves_no_stale_entry() {
+        let (_root, seen, live) = empty_volume();
+        fs::create_dir(disk::temp_path(&seen.path("db"))).unwrap();
+        fs::write(live.join("file"), "").unwrap();
+        seen.update("db", &live).unwrap_err();
+        assert!(!seen.was_empty("db", &live));
+    }
+
+    #[test]
+    fn only_the_entries_of_removed_volumes_are_pruned() {
+        let (root, seen, live) = empty_volume();
+        let names = ["db", "assigned", "removed"];
+        names.iter().for_each(|name| seen.update(name, &live).unwrap());
+        seen.prune(root.path(), ["assigned".to_string()].iter()).unwrap();
+        assert_eq!(names.map(|name| seen.was_empty(name, &live)), [true, true, false]);
+    }
+}
