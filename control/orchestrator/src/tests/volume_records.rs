@@ -148,6 +148,19 @@ fn choosing_data_is_refused_while_task_runs() {
 }
 
 #[test]
+fn choosing_empty_does_not_replace_an_empty_directory() {
+    let item = VolumeAssignment {
+        source: VolumeSource::Empty.into(),
+        ..VolumeAssignment::default()
+    };
+    let disk = DiskState {
+        exists: true,
+        ..DiskState::default()
+    };
+    assert_eq!(step(&item, &disk), Step::Mark);
+}
+
+#[test]
 fn a_forgotten_volume_starts_empty() {
     let mut world = saved();
     for volume in ["data", "log"].map(str::to_string) {

@@ -54,6 +54,8 @@ pub fn step(assignment: &VolumeAssignment, disk: &DiskState) -> Step {
         VolumeSource::Adopt if !disk.exists => Step::Create,
         VolumeSource::Adopt if state != VolumeState::Mismatch => Step::Mark,
         VolumeSource::Existing if disk.exists => Step::Mark,
+        // An empty directory need not be replaced, so other containers may keep it mounted.
+        VolumeSource::Empty if disk.exists && !disk.has_data => Step::Mark,
         VolumeSource::Empty => Step::Reset,
         VolumeSource::Backup => Step::Restore,
         VolumeSource::Adopt | VolumeSource::Existing | VolumeSource::Wait => Step::Wait(format!(
