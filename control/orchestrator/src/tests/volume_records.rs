@@ -7,6 +7,7 @@ use super::world::World;
 use crate::state::should_run;
 use crate::volume::data_choice::{self, Choice};
 use crate::volume_data::local_volumes;
+use crate::volume_data::records::candidates;
 use crate::volume_data::records::verify_on_node::{DiskState, Step, step};
 
 /// `db` has run with `data` and `log` on `n1`, and both are in the backup `b1`. `n2` is empty.
@@ -121,8 +122,8 @@ fn one_of_two_volumes_is_not_restored_alone() {
     assert_eq!(
         restart(&mut world),
         "volume data is missing on n1, and its backup is from another time than log. Choices: use one of: \
-         backup (b1, from 1970-01-01 00:16 UTC); empty (no data); node:n1 (keeps log, and starts without data). \
-         See how to choose: skep volume choose data"
+         backup (b1, from 1970-01-01 00:16 UTC); node:n1 (keeps log, and starts with data empty); \
+         empty (no data in data and log). See how to choose: skep volume choose data"
     );
     assert_eq!(faults(&world).len(), 1);
     world.now += 2 * 24 * 3600 * SECOND;
@@ -136,6 +137,32 @@ fn one_of_two_volumes_is_not_restored_alone() {
     let names = vec!["data".to_string(), "log".to_string()];
     assert_eq!(choose(&mut world, "data", Choice::Backup(backup, names)), None);
     assert_eq!(sources(&world, "n1"), [VolumeSource::Backup; 2]);
+}
+
+#[test]
+fn the_choice_that_keeps_an_intact_volume_comes_before_empty() {
+    // After a migration, the intact volume has no marker yet.
+    for intact in [VolumeState::InPlace, VolumeState::Unmarked] {
+        let mut world = with_database();
+        scan(
+            &mut world,
+            "n1",
+            &[("data", intact), ("log", VolumeState::Absent)],
+            Vec::new(),
+        );
+        let all = candidates::list_with_unrecorded(&world.state, &record(&world, "log"));
+        let listed = Vec::from_iter(all.iter().map(|candidate| candidate.describe(None)));
+        let expected = [
+            "node:n1 (keeps data, and starts with log empty)",
+            "empty (no data in log and data)",
+        ];
+        assert_eq!(listed, expected);
+        assert!(restart(&mut world).contains(expected[0]));
+        assert_eq!(choose(&mut world, "log", Choice::Node("n1".to_string())), None);
+        world.plan();
+        assert_eq!(error(&world), "");
+        assert!(!sources(&world, "n1").contains(&VolumeSource::Empty));
+    }
 }
 
 #[test]

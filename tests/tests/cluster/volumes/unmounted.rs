@@ -111,7 +111,8 @@ impl Fixture {
     fn hide_and_mount(&self, hide: &str, mount: &str) -> Result<()> {
         self.restart_after(hide)?;
         wait_for_fault(self.manager(), ABSENT)?;
-        wait_for_text("one of: empty", || self.docker("service ps --no-trunc db"))?;
+        let choices = "one of: node:node2 (starts with db empty); empty";
+        wait_for_text(choices, || self.docker("service ps --no-trunc db"))?;
         ensure!(swarm::containers(&self.cluster, "db")?.is_empty());
         self.worker().without_dockerd(|| self.shell(mount))?;
         self.wait_for_data(2, "saved")

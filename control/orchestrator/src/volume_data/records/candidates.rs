@@ -37,8 +37,9 @@ impl Candidate {
 }
 
 /// Lists the data that a user can choose for the volume with `skep volume choose`: first the data on nodes,
-/// then the standby copy, the backup, and `empty`.
-pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
+/// then the standby copy, the backup, a node without the volume's data, and `empty`.
+fn list(group: &VolumeGroup, record: &VolumeRecord) -> Vec<Candidate> {
+    let state = group.state;
     let mut all = Vec::new();
     let mut add = |name: String, description: &str, at| {
         let description = description.to_string();
@@ -81,23 +82,68 @@ pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
         Some(backup) => add("backup".to_string(), backup.short_id(), Some(backup.at)),
         None => {}
     }
-    add("empty".to_string(), "no data", None);
+    let description = match group.volumes.len() {
+        0 | 1 => "no data".to_string(),
+        _ => format!("no data in {}", names(&group.volumes)),
+    };
+    add("empty".to_string(), &description, None);
+    if let Some(candidate) = node_without_data(group, record) {
+        insert_before_empty(&mut all, candidate);
+    }
     all
 }
 
-/// Like [`list`], but also with the unrecorded volumes of the same name, before `empty`. A waiting task does not
+/// Returns the choice of a node that lacks the volume's data. Unlike `empty`, it keeps the other volumes there.
+fn node_without_data(group: &VolumeGroup, record: &VolumeRecord) -> Option<Candidate> {
+    let state = group.state;
+    let is_intact = |other: &VolumeRecord| {
+        other.id != record.id
+            && other.has_data()
+            && state.may_run(&other.node_id)
+            && (!other.state().is_unavailable() || other.state() == VolumeState::Unmarked)
+    };
+    let is_absent = record.state() == VolumeState::Absent && state.may_run(&record.node_id);
+    let intact = group.volumes.iter().copied().find(|other| is_intact(other));
+    let node_id = &intact.or(is_absent.then_some(record))?.node_id;
+    let (kept, empty): (Vec<_>, Vec<_>) = group.volumes.iter().copied().partition(|other| {
+        let is_missing = matches!(other.state(), VolumeState::Missing | VolumeState::Absent);
+        other.id != record.id && other.node_id == *node_id && !is_missing
+    });
+    let description = match kept.is_empty() {
+        true => format!("starts with {} empty", names(&empty)),
+        false => format!("keeps {}, and starts with {} empty", names(&kept), names(&empty)),
+    };
+    Some(Candidate {
+        name: format!("node:{}", node_reference(state, node_id)),
+        description,
+        at: None,
+    })
+}
+
+fn names(records: &[&VolumeRecord]) -> String {
+    Vec::from_iter(records.iter().map(|record| record.name.as_str())).join(" and ")
+}
+
+/// Adds the candidate, unless the list has one of that name.
+fn insert_before_empty(all: &mut Vec<Candidate>, candidate: Candidate) {
+    if all.iter().all(|other| other.name != candidate.name) {
+        all.insert(all.len() - 1, candidate);
+    }
+}
+
+/// Lists all candidates, including the unrecorded volumes of the same name. A waiting task does not
 /// list these, because every node on which a reader has run has one.
 pub fn list_with_unrecorded(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
-    let mut all = list(state, record);
+    let mut all = list(&VolumeGroup::for_volume(state, record), record);
     for node_id in unrecorded::nodes(state, &record.name) {
         let name = format!("node:{}", node_reference(state, node_id));
-        if state.may_run(node_id) && all.iter().all(|candidate| candidate.name != name) {
+        if state.may_run(node_id) {
             let candidate = Candidate {
                 name,
                 description: "a volume without a record, which may be empty".to_string(),
                 at: None,
             };
-            all.insert(all.len() - 1, candidate);
+            insert_before_empty(&mut all, candidate);
         }
     }
     all
@@ -235,25 +281,7 @@ pub fn choice_advice(
     now: Option<Timestamp>,
 ) -> Advice {
     let state = group.state;
-    let mut candidates = list(state, record);
-    let is_intact = |other: &&&VolumeRecord| {
-        other.id != record.id
-            && other.has_data()
-            && state.may_run(&other.node_id)
-            && !other.state().is_unavailable()
-    };
-    if let Some(other) = group.volumes.iter().find(is_intact) {
-        let name = format!("node:{}", node_reference(state, &other.node_id));
-        if candidates.iter().all(|candidate| candidate.name != name) {
-            let description = format!("keeps {}, and starts without {}", other.name, record.name);
-            candidates.push(Candidate {
-                name,
-                description,
-                at: None,
-            });
-        }
-    }
-    let candidates: Vec<String> = candidates
+    let candidates: Vec<String> = list(group, record)
         .iter()
         .map(|candidate| candidate.describe(now))
         .collect();
