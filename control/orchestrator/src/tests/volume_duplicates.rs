@@ -58,7 +58,9 @@ fn a_duplicate_waits_in_every_mode_and_says_why() {
         "--constraint node.hostname==n1",
         "--constraint node.hostname==n1 --label skep.volume.affinity=false",
         "--order start-first",
-        "--replicas 3",
+        "--replicas 3 --max-replicas 1",
+        "--replicas 3 --label skep.volume.affinity=true",
+        "--restart none",
         "--global true",
     ] {
         let commands = [DB, RENAMED].map(|command| format!("{command} {options}"));
@@ -69,6 +71,20 @@ fn a_duplicate_waits_in_every_mode_and_says_why() {
             "{options}: {tasks}"
         );
     }
+}
+
+#[test]
+fn unpinned_replicas_run_beside_their_duplicates() {
+    let nodes =
+        |old: &str, new: &str| nodes_after("new", &[&format!("{DB} {old}"), &format!("{RENAMED} {new}")]);
+    assert_eq!(nodes("--replicas 2", "--replicas 2"), "n1 n2");
+    assert_eq!(nodes("--replicas 3", "--replicas 3"), "n1 n2 n3");
+    assert_eq!(nodes("--replicas 3", "--replicas 1"), "-");
+    assert_eq!(nodes("--replicas 3 --max-replicas 1", "--replicas 2"), "- -");
+    let slots = "--replicas 2 --unmount data --volume data{{.Task.Slot}}";
+    assert_eq!(nodes(slots, slots), "- -");
+    let unpinned = format!("{slots} --label skep.volume.affinity=false --constraint node.hostname==n1");
+    assert_eq!(nodes(&unpinned, &unpinned), "- -");
 }
 
 #[test]

@@ -21,7 +21,7 @@ mod unmounted;
 mod unrecorded;
 mod writers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use skep_model::*;
@@ -60,6 +60,8 @@ struct Model {
     reports_names: bool,
     /// The number of rounds for which a container keeps writing after its stop signal.
     stop_rounds: u32,
+    /// Each task with the services that it may write beside, even if they run the same program.
+    peers: BTreeSet<(TaskId, ServiceId)>,
     losses: Losses,
     last_id: u64,
 }
@@ -78,6 +80,7 @@ impl Model {
             awaits_predecessors: true,
             reports_names: true,
             stop_rounds: 0,
+            peers: BTreeSet::new(),
             losses: Losses::default(),
             last_id: 0,
         };
@@ -134,6 +137,7 @@ impl Model {
             }
         }
         self.update_pins();
+        self.note_peers();
         (0..HOSTS).for_each(|host| self.run_host(host));
         self.update_pins();
     }

@@ -9,6 +9,7 @@ use skep_model::*;
 
 use super::Model;
 use super::events::{Event, SERVICES};
+use super::rule::{has_opted_out, replicas};
 use super::services::Mode::Replicas;
 use super::services::ServiceEvent::*;
 use super::services::{self, Shape};
@@ -51,6 +52,35 @@ impl Model {
         Model {
             stop_rounds: 5,
             ..Model::new(true)
+        }
+    }
+
+    /// Services with several unpinned replicas may share their volumes. A task keeps that right if a service is
+    /// scaled down before its container starts.
+    pub fn note_peers(&mut self) {
+        let is_unpinned = |spec: &ServiceSpec| {
+            replicas(spec) > Some(1)
+                && (spec.labels.is_empty() || has_opted_out(spec))
+                && spec
+                    .task
+                    .container
+                    .mounts
+                    .iter()
+                    .all(|mount| !mount.source.contains("{{"))
+        };
+        let state = &self.world.state;
+        let services = state
+            .services
+            .values()
+            .filter(|service| is_unpinned(&service.spec));
+        let ids = Vec::from_iter(services.map(|service| &service.id));
+        for task in state
+            .tasks
+            .values()
+            .filter(|task| ids.contains(&&task.service_id))
+        {
+            self.peers
+                .extend(ids.iter().map(|&id| (task.id.clone(), id.clone())));
         }
     }
 
@@ -107,8 +137,12 @@ impl Model {
         }
         for old in all.values_mut() {
             let is_removed = !self.world.state.services.contains_key(&old.writer.service_id);
+            let is_peer = self
+                .peers
+                .contains(&(task.id.clone(), old.writer.service_id.clone()))
+                || old.stopping_for > 0 && old.beside.contains(&task.service_id);
             let is_predecessor = old.writer.slot == new.writer.slot
-                || old.program == new.program && old.writer.service_id != task.service_id
+                || old.program == new.program && old.writer.service_id != task.service_id && !is_peer
                 || is_removed && !old.beside.contains(&task.service_id);
             if is_predecessor && old.writer.sources.iter().any(|name| names.contains(name)) {
                 let text = format!("{} writes beside {}", new.writer.slot, old.writer.slot);

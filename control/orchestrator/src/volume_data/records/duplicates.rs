@@ -17,7 +17,7 @@ use crate::labels;
 use crate::placement_labels::SHARED_LABEL;
 use crate::state::*;
 use crate::volume_data::bind_mounts::is_within;
-use crate::volume_data::local_volumes;
+use crate::volume_data::{affinity, local_volumes};
 
 /// Services of one stack that are created within this time come from one stack file.
 const DEPLOYMENT_PERIOD: Nanos = 60 * SECOND;
@@ -73,7 +73,7 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
     for mount in task.spec.container.mounts.iter().filter(|mount| !mount.read_only) {
         let others = state.services.by(By::Writes, &mount.source);
         let is_same = |spec: &TaskSpec| is_same_program(&service.spec.task, spec, mount);
-        for duplicate in others.filter(|other| !may_share(service, other)) {
+        for duplicate in others.filter(|other| !may_share(service, other, mount)) {
             let is_older = duplicate.meta.created_at < service.meta.created_at;
             let is_duplicate = is_same(&duplicate.spec.task);
             let was_duplicate = is_older && duplicate.previous_spec.iter().any(|spec| is_same(&spec.task));
@@ -152,9 +152,22 @@ fn is_same_program(ours: &TaskSpec, theirs: &TaskSpec, mount: &Mount) -> bool {
         && theirs.mounts.iter().any(is_same_mount)
 }
 
-/// Whether the user has asked for both services to write to the same volumes.
-fn may_share(one: &Service, other: &Service) -> bool {
-    one.id == other.id || is_shared(&one.spec) || is_shared(&other.spec) || were_created_together(one, other)
+/// Whether the user has asked for both services to write to the mount's volume.
+fn may_share(one: &Service, other: &Service, mount: &Mount) -> bool {
+    one.id == other.id
+        || is_shared(&one.spec)
+        || is_shared(&other.spec)
+        || were_created_together(one, other)
+        || replicas_share(&one.spec, mount) && replicas_share(&other.spec, mount)
+}
+
+/// Whether the service's own replicas may write to the same files, which those of a database never do.
+fn replicas_share(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let placement = spec.task.placement.as_ref();
+    replicas_of(spec) > 1
+        && !affinity::is_exclusive(spec, &mount.source)
+        && affinity::pinning_label(spec).is_none()
+        && placement.is_none_or(|placement| placement.max_replicas != 1)
 }
 
 fn were_created_together(one: &Service, other: &Service) -> bool {
