@@ -43,6 +43,38 @@ fn a_duplicate_waits_until_an_update_has_replaced_the_tasks_of_the_original() {
 }
 
 #[test]
+fn a_service_whose_tasks_have_ended_for_good_blocks_nothing() {
+    let [complete, failed] = ["task db.1 complete", "task db.1 failed"];
+    for (policy, ends, expected) in [
+        ("--restart none", &[complete][..], "n1"),
+        ("--restart none", &[failed], "n1"),
+        (
+            "--restart none",
+            &[complete, "service update db --label a=b"],
+            "n1",
+        ),
+        ("--restart on-failure", &[complete], "n1"),
+        ("--attempts 1", &[failed, failed], "n1"),
+        ("--attempts 1", &[failed], "-"),
+        ("--restart on-failure --delay 600", &[failed], "-"),
+        ("--restart any", &[complete], "-"),
+        ("--restart none", &["node down n1"], "-"),
+        ("--restart none", &["service update db --image busybox:3"], "-"),
+    ] {
+        let db = format!("{DB} {policy}");
+        for commands in [
+            [&[&db, RENAMED], ends].concat(),
+            [&[db.as_str()], ends, &[RENAMED]].concat(),
+        ] {
+            assert_eq!(nodes_after("new", &commands), expected, "{commands:?}");
+        }
+    }
+    let once = format!("{DB} --restart none");
+    let again = [&once, complete, RENAMED, "service update db --image busybox:3"];
+    assert_eq!(["db", "new"].map(|name| nodes_after(name, &again)), ["-", "n1"]);
+}
+
+#[test]
 fn an_original_that_is_scaled_up_again_waits_for_the_running_duplicate() {
     let scale = |replicas| format!("service update db --replicas {replicas}");
     let commands = [DB, RENAMED, &scale(0), &scale(1)];

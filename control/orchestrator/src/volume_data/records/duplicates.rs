@@ -2,9 +2,9 @@
 //! tag), entrypoint, arguments, environment and writable mount. Renaming a service in a stack file creates a
 //! duplicate, because `docker stack deploy` keeps the old service.
 //!
-//! The newer service waits while the older one has replicas. The older one waits only while the newer one runs,
-//! which happens if it was scaled to 0 meanwhile. If an update makes the older service differ, the newer one
-//! waits until the tasks from before that update have ended.
+//! The newer service waits while the older one has replicas that may run. The older one waits only while the
+//! newer one runs, which happens if it had finished or was scaled to 0. If an update makes the older service
+//! differ, the newer one waits until the tasks from before that update have ended.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +16,7 @@ use super::{lookup, pins};
 use crate::labels;
 use crate::placement_labels::SHARED_LABEL;
 use crate::state::*;
+use crate::task_diff::is_up_to_date;
 use crate::volume_data::bind_mounts::is_within;
 use crate::volume_data::{affinity, local_volumes};
 
@@ -124,17 +125,30 @@ fn volume_of(state: &ClusterState, task: &Task, mount: &Mount) -> Option<String>
     dirs.find(|dir| is_within(&mount.source, dir)).map(str::to_string)
 }
 
-/// The volumes of this name that the service is pinned to, if it has replicas.
+/// The volumes of this name that the service is pinned to, if it has replicas that may run again.
 fn reserved_records<'a>(
     state: &'a ClusterState,
     service: &'a Service,
     name: &str,
 ) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
-    let has_replicas = mode_of(&service.spec) == "replicated" && replicas_of(&service.spec) > 0;
+    let has_replicas = mode_of(&service.spec) == "replicated"
+        && replicas_of(&service.spec) > 0
+        && !has_finished(state, service);
     let is_user = |user: &String| lookup::parse_user(user).is_some_and(|(name, _)| name == service.spec.name);
     local_volumes::named(state, name).filter(move |record| {
         has_replicas && record.state() != VolumeState::External && record.users.iter().any(is_user)
     })
+}
+
+/// Whether all tasks of the service have ended, and its restart policy has replaced none of them.
+fn has_finished(state: &ClusterState, service: &Service) -> bool {
+    let tasks = || state.tasks.by(By::Service, &service.id);
+    // Without a current task, the service was just created, scaled up or updated, and is about to get one.
+    let is_current = |task: &Task| {
+        let node = state.nodes.get(&task.node_id).map(|node| &**node);
+        task.desired_state < TaskState::Remove && is_up_to_date(service, task, node)
+    };
+    tasks().all(|task| has_ended(task) && !should_run(task)) && tasks().any(|task| is_current(task))
 }
 
 /// Whether `theirs` runs the same program as `ours` on this mount of `ours`.
