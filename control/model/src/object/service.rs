@@ -62,6 +62,10 @@ pub struct Service {
     /// The number of the `skep stack deploy` that created the service, if that command did.
     #[prost(uint64, optional, tag = "16")]
     pub first_deployment: Option<u64>,
+    /// The services that this service duplicated when it was created. A later change of configs does not make
+    /// it differ from them. See `control/orchestrator/src/volume_data/records/duplicates.rs`.
+    #[prost(message, repeated, tag = "21")]
+    pub originals: Vec<ServiceId>,
     /// The import state, if the service was imported from Docker Swarm.
     #[prost(message, optional, tag = "20")]
     pub import: Option<ServiceImport>,

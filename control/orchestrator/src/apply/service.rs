@@ -22,6 +22,7 @@ use crate::network::port_limit::check_port_limit;
 use crate::network::{address_port_conflicts, default_egress, policy};
 use crate::secret_config::{check_references, revisions};
 use crate::state::*;
+use crate::volume_data::records::duplicates;
 
 /// Log2 of the number of rows in a published service's load-balancing table. A node stores the table only if
 /// the node has enough space.
@@ -62,9 +63,11 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
         cron: None,
         bound_names: Vec::new(),
         first_deployment: deployment_label::number(&c.spec),
+        originals: Vec::new(),
         import: None,
     };
     revisions::pin(state, None, &mut service.spec);
+    service.originals = duplicates::originals(state, &service);
     cron::sync_status(state, at, None, &mut service);
     service.ports = allocate_ports(state, &service)?;
     service.vips = allocate_vips(state, at, &service)?;

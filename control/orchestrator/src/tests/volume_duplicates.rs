@@ -155,3 +155,25 @@ fn services_of_one_deployment_are_no_duplicates() {
         ["n1", "-"]
     );
 }
+
+#[test]
+fn configs_tell_services_apart_but_a_later_change_releases_no_duplicate() {
+    let db = format!("config add a one & config add same one & config add other two & {DB} --config a");
+    let [shared, same, other] = ["a", "same", "other"].map(|name| format!("{RENAMED} --config {name}"));
+    assert_eq!(nodes_after("new", &[&db, &other]), "n1");
+    assert_eq!(nodes_after("new", &[&db, RENAMED]), "n1");
+    assert_eq!(nodes_after("new", &[&db, &same]), "-");
+    assert_eq!(nodes_after("new", &[&db, "config label a three", &shared]), "-");
+    for change in [
+        "service update new --config other",
+        "service update db --config other",
+        "config label same three & service update new",
+    ] {
+        let commands = [&db, &same, change, "service update new --label a=b"];
+        assert_eq!(
+            ["db", "new"].map(|name| nodes_after(name, &commands)),
+            ["n1", "-"],
+            "{change}"
+        );
+    }
+}

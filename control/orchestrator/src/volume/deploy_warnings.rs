@@ -8,6 +8,7 @@ use skep_model::*;
 
 use crate::placement_labels::SHARED_LABEL;
 use crate::scheduler::pinned::{adopt_advice, give_up_advice, list_advice};
+use crate::secret_config::revisions;
 use crate::state::*;
 use crate::volume_data::records::lookup::{self, Affinity, LocalMount};
 use crate::volume_data::records::pins::{self, Conflict};
@@ -28,16 +29,17 @@ pub fn warnings(state: &ClusterState, spec: &ServiceSpec, now: Timestamp) -> Vec
         first_deployment: deployment_label::number(spec),
         ..Service::default()
     };
+    let old = state.service_named(&spec.name).map(|old| Service::clone(old));
+    let mut pinned = spec.clone();
+    revisions::pin(state, old.as_ref(), &mut pinned);
     let service = Arc::new(Service {
-        spec: spec.clone(),
+        spec: pinned,
         ports: spec
             .endpoint
             .as_ref()
             .map(|endpoint| endpoint.ports.clone())
             .unwrap_or_default(),
-        ..state
-            .service_named(&spec.name)
-            .map_or_else(new_service, |old| Service::clone(old))
+        ..old.unwrap_or_else(new_service)
     });
     let mut state = state.clone();
     state.services.insert(service.id.clone(), service.clone());

@@ -1,6 +1,6 @@
 //! Keeps a service from writing to a volume beside its *duplicate*: another service with the same image (of any
-//! tag), entrypoint, arguments, environment and writable mount. Renaming a service in a stack file creates a
-//! duplicate, because `docker stack deploy` keeps the old service.
+//! tag), entrypoint, arguments, environment, configs and writable mount. Renaming a service in a stack file
+//! creates a duplicate, because `docker stack deploy` keeps the old service.
 //!
 //! The newer service waits while the older one has replicas that may run. The older one waits only while the
 //! newer one runs, which happens if it had finished or was scaled to 0. If an update makes the older service
@@ -73,8 +73,13 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
     let mut conflicts = Vec::new();
     for mount in task.spec.container.mounts.iter().filter(|mount| !mount.read_only) {
         let others = state.services.by(By::Writes, &mount.source);
-        let is_same = |spec: &TaskSpec| is_same_program(&service.spec.task, spec, mount);
         for duplicate in others.filter(|other| !may_share(service, other, mount)) {
+            let ignores_configs =
+                service.originals.contains(&duplicate.id) || duplicate.originals.contains(&service.id);
+            let is_same = |spec: &TaskSpec| {
+                is_same_program(&service.spec.task, spec, mount)
+                    && (ignores_configs || has_same_configs(state, &service.spec.task, spec))
+            };
             let is_older = duplicate.meta.created_at < service.meta.created_at;
             let is_duplicate = is_same(&duplicate.spec.task);
             let was_duplicate = is_older && duplicate.previous_spec.iter().any(|spec| is_same(&spec.task));
@@ -109,6 +114,21 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
         }
     }
     conflicts
+}
+
+/// Returns [`Service::originals`] for a new service.
+pub fn originals(state: &ClusterState, service: &Service) -> Vec<ServiceId> {
+    let ours = &service.spec.task;
+    let mut ids = BTreeSet::new();
+    for mount in ours.container.mounts.iter().filter(|mount| !mount.read_only) {
+        let originals = state.services.by(By::Writes, &mount.source).filter(|other| {
+            !may_share(service, other, mount)
+                && is_same_program(ours, &other.spec.task, mount)
+                && has_same_configs(state, ours, &other.spec.task)
+        });
+        ids.extend(originals.map(|other| other.id.clone()));
+    }
+    Vec::from_iter(ids)
 }
 
 /// Whether the user has accepted that other tasks write to the service's volumes.
@@ -164,6 +184,19 @@ fn is_same_program(ours: &TaskSpec, theirs: &TaskSpec, mount: &Mount) -> bool {
         && (&ours.command, &ours.args) == (&theirs.command, &theirs.args)
         && BTreeSet::from_iter(&ours.env) == BTreeSet::from_iter(&theirs.env)
         && theirs.mounts.iter().any(is_same_mount)
+}
+
+/// Compares configs by content, because another stack has them under other names. Two revisions of one config
+/// count as the same: a service that has left its stack file only misses the new revision.
+fn has_same_configs(state: &ClusterState, ours: &TaskSpec, theirs: &TaskSpec) -> bool {
+    let content = |config: &SecretOrConfigReference| state.configs.get(&config.id)?.content(config.revision);
+    let includes = |all: &TaskSpec, some: &TaskSpec| {
+        some.container.configs.iter().all(|one| {
+            let mut others = all.container.configs.iter();
+            others.any(|other| one.id == other.id || content(one) == content(other))
+        })
+    };
+    includes(ours, theirs) && includes(theirs, ours)
 }
 
 /// Whether the user has asked for both services to write to the mount's volume.
