@@ -2,6 +2,7 @@
 
 use skep_model::*;
 
+use super::script::run_line;
 use super::volume_backups::{accept, add_node, create, faults, items, report, tick, with_database};
 use super::world::World;
 use crate::state::should_run;
@@ -249,6 +250,27 @@ fn a_restore_does_not_replace_another_volume_of_that_name() {
     add_node(&mut world, "n3");
     world.plan();
     assert_eq!(sources(&world, "n3"), [VolumeSource::Backup; 2]);
+}
+
+#[test]
+fn the_advice_names_a_global_tool_that_prevents_a_restore() {
+    for remedy in [
+        "service update tool --unmount data --read data",
+        "service rm tool",
+    ] {
+        let mut world = saved();
+        run_line(&mut world, "service create tool --global --volume data");
+        world.settle();
+        remove_node(&mut world, "n1");
+        let error = String::from_iter(world.state.tasks.values().map(|task| task.status.err.as_str()));
+        assert!(
+            error.contains("the global service tool can write to data"),
+            "{error}"
+        );
+        assert_eq!(run_line(&mut world, remedy), "");
+        world.settle();
+        assert_eq!(sources(&world, "n2"), [VolumeSource::Backup; 2], "{remedy}");
+    }
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Explains to users why the tasks of a volume are waiting, and lists the data that `skep volume choose`
 //! offers.
 
+use std::collections::BTreeSet;
+
 use skep_model::api::advice::Advice;
 use skep_model::*;
 
@@ -239,8 +241,8 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
                 record.name
             ))
         }
-        Reason::NoFreeNode => Advice::new("add a node", "docker swarm join-token worker").or_last_resort(
-            "if you cannot add one, share the other volume",
+        Reason::NoFreeNode => free_node_advice(state, record).or_last_resort(
+            "if you cannot do that, share the other volume",
             "the backup",
             format!("skep volume choose {} empty", reference(state, record)),
         ),
@@ -251,6 +253,31 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
         }
         _ => choice_advice("", group, record, now),
     }
+}
+
+/// Says how to get a node for the volume's backup. A global service that writes to the volume's name takes that
+/// name on every node, also on a new one.
+fn free_node_advice(state: &ClusterState, record: &VolumeRecord) -> Advice {
+    let name = &record.name;
+    let others =
+        local_volumes::named(state, name).filter(|other| other.id != record.id && other.users.is_empty());
+    let tasks = others.flat_map(|other| lookup::live_tasks(state, other));
+    let writers = tasks.filter(|task| task.preassigned && local_volumes::writes(state, task, name));
+    let services = Vec::from_iter(BTreeSet::from_iter(
+        writers.map(|task| task.service.name.as_str()),
+    ));
+    if services.is_empty() {
+        return Advice::new("add a node", "docker swarm join-token worker");
+    }
+    let explanation = format!(
+        "the global service {} can write to {name} on those nodes: mount the volume there with :ro, or remove \
+         that service until the restore has ended; see its mounts",
+        services.join(" and ")
+    );
+    Advice::new(
+        explanation,
+        format!("docker service inspect --pretty {}", services.join(" ")),
+    )
 }
 
 /// Whether the tasks wait for data that may return to its node.

@@ -288,8 +288,8 @@ fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
     }
 }
 
-/// Whether the volume `other` is left over from a scale-down. That is the case if no task uses it, and only
-/// removed replicas are pinned to it, whose services also use the volume `record`.
+/// Whether the volume `other` is left over from a scale-down. That is the case if only global readers use it, and
+/// only removed replicas are pinned to it, whose services also use the volume `record`.
 fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -> bool {
     let service_id = |user: &String| lookup::slot_of(state, user).map(|(service, _)| &service.id);
     let is_gone = |user: &String| {
@@ -300,5 +300,6 @@ fn is_spare(state: &ClusterState, other: &VolumeRecord, record: &VolumeRecord) -
                 .any(|record_user| service_id(record_user) == Some(id))
         }) && !lookup::tasks_of(state, user).any(should_run)
     };
-    other.users.iter().all(is_gone) && lookup::live_tasks(state, other).next().is_none()
+    let is_global_reader = |task: &Task| task.preassigned && !local_volumes::writes(state, task, &other.name);
+    other.users.iter().all(is_gone) && lookup::live_tasks(state, other).all(is_global_reader)
 }
