@@ -103,6 +103,10 @@ pub struct VolumeRecord {
     /// members of a clustered database use one name on purpose.
     #[prost(bool, tag = "24")]
     pub is_separate: bool,
+    /// The node that has replaced the lost host, and that already had a volume of this name. Any content of
+    /// that volume counts as the data of `resumes`.
+    #[prost(message, optional, tag = "25")]
+    pub copied_to: Option<NodeId>,
 }
 
 enum_accessors!(VolumeRecord {
@@ -287,6 +291,9 @@ pub struct VolumeAssignment {
     /// See [`VolumeRecord::is_established`].
     #[prost(bool, tag = "8")]
     pub is_established: bool,
+    /// Whether this node is [`VolumeRecord::copied_to`].
+    #[prost(bool, tag = "9")]
+    pub may_be_copy: bool,
 }
 
 enum_accessors!(VolumeAssignment {

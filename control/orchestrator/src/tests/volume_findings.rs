@@ -2,13 +2,16 @@
 
 use skep_model::*;
 
-use super::script::service;
-use super::volume_backups::{accept, add_node};
-use super::world::{World, service_spec};
+use super::script::{run_line, service};
+use super::volume_backups::{accept, add_node, items};
+use super::volume_records::scan;
+use super::world::{World, node, service_spec};
 use crate::conditions::{Evidence, evaluate, issues};
 use crate::volume::deploy_warnings::warnings;
+use crate::volume::replication::failover::recovery_advice;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::candidates;
+use crate::volume_data::records::verify_on_node::{self, DiskState};
 
 const ON_N2: (&str, &str) = ("constraint", "node.hostname==n2");
 
@@ -213,4 +216,32 @@ fn start_first_on_a_pinned_volume_gets_a_warning() {
     assert_eq!(warned(("replicas", "0")), "");
     assert_eq!(warned(("label", "skep.volume.shared=true")), "");
     assert_eq!(warned(("label", "skep.volume.affinity=false")), "");
+}
+
+#[test]
+fn a_replacement_host_with_the_copied_data_is_no_empty_start() {
+    for has_data in [true, false] {
+        let mut world = world();
+        run_line(&mut world, "node down n1");
+        let mut node = node("n3");
+        node.description.get_or_insert_default().hostname = "n1".to_string();
+        accept(&mut world, Change::CreateNode(CreateNode { node }));
+        report_name(&mut world, "n2", "data");
+        report_name(&mut world, "n3", "data");
+        world.settle();
+        let advice = recovery_advice(&world.state, &"n1".into()).to_string();
+        assert!(advice.ends_with("skep volume choose data node:n3"), "{advice}");
+
+        run_line(&mut world, "node rm n1");
+        world.plan();
+        let disk = DiskState {
+            exists: true,
+            has_data,
+            ..DiskState::default()
+        };
+        let marker = verify_on_node::marker(&items(&world, "n3").volumes["data"], &disk);
+        world.settle();
+        scan(&mut world, "n3", &[("data", VolumeState::InPlace)], vec![marker]);
+        assert_eq!(findings(&world).contains("without the earlier data"), !has_data);
+    }
 }

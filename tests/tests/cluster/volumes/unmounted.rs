@@ -40,6 +40,7 @@ fn run() -> Result<()> {
             .context("Docker starts without the volume")?;
         fixture.data_is_hidden().context("nothing is mounted at _data")?;
         fixture.node_is_removed().context("the node is removed")?;
+        fixture.host_is_replaced().context("the host is replaced")?;
         fixture
             .volume_is_removed()
             .context("the volume vanishes while Docker runs")?;
@@ -139,14 +140,33 @@ impl Fixture {
         self.wait_for_data(1, "")?;
         let fresh = "volume db on node1 started without the earlier data from node2";
         wait_for_fault(self.manager(), fresh)?;
-        let token = self.docker("swarm join-token -q worker")?;
-        let address = format!("{}:2377", self.manager().address());
-        self.worker()
-            .docker_ok(&["swarm", "join", "--token", token.trim(), &address])?;
+        self.join()?;
         wait_for_text("skep volume choose db node:node2", || status(self.manager()))?;
         let choose = || skep(self.manager(), "volume choose db node:node2 --yes").map(drop);
         check_fault_among_others(self.manager(), fresh, Repair::By(&choose))?;
         self.wait_for_data(2, "saved")
+    }
+
+    fn join(&self) -> Result<()> {
+        let token = self.docker("swarm join-token -q worker")?;
+        let address = format!("{}:2377", self.manager().address());
+        self.worker()
+            .docker_ok(&["swarm", "join", "--token", token.trim(), &address])
+            .map(drop)
+    }
+
+    /// A new node with the old name has the files, but no marker.
+    fn host_is_replaced(&self) -> Result<()> {
+        let old = self.docker("node inspect --format {{.ID}} node2")?;
+        self.worker().docker_ok(&["swarm", "leave"])?;
+        self.shell("rm db/skep-volume.json")?;
+        self.join()?;
+        wait_for_text("another node named node2 has a volume db", || {
+            status(self.manager())
+        })?;
+        self.docker(&format!("node rm {old}"))?;
+        self.wait_for_data(2, "saved")?;
+        wait_until_healthy(self.manager())
     }
 
     fn volume_is_removed(&self) -> Result<()> {

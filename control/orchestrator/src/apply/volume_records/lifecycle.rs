@@ -139,6 +139,7 @@ pub fn start_generation(record: &mut VolumeRecord, at: ApplyContext, source: Vol
     record.is_unverified = false;
     record.restored = None;
     record.earlier_host = None;
+    record.copied_to = None;
 }
 
 /// Starts a new generation from a backup, and records that backup as the volume's latest.

@@ -184,6 +184,7 @@ fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
                     start_generation(record, at, VolumeSource::Adopt);
                     if !group.is_unpinned() && lookup::is_lost(group.state, lost) {
                         record.earlier_host = Some(lost.hostname.clone());
+                        record.copied_to = unrecorded::replacement(group.state, lost).cloned();
                     }
                 }
             }

@@ -9,7 +9,7 @@ use crate::state::{By, ClusterState, node_name, node_removal_advice};
 use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
-use crate::volume_data::records::{candidates, lookup};
+use crate::volume_data::records::{candidates, lookup, unrecorded};
 
 /// Returns the complete standby copies of the node's `volumes`, newest first.
 pub fn complete_standbys<'a>(
@@ -77,6 +77,25 @@ fn rejoin_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> {
     })
 }
 
+/// Returns advice on how to recover a volume of the node, if a user may have copied it to a new host. Tasks do
+/// not move by themselves, because any node can claim the name, and the old host may still run them.
+fn replacement_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> {
+    volumes_on(state, node_id).find_map(|record| {
+        let replacement = unrecorded::replacement(state, record)?;
+        let explanation = format!(
+            "another node named {} has a volume {}; see which data exists",
+            record.hostname, record.name
+        );
+        Some(
+            Advice::new(explanation, candidates::list_command(state, record)).or_last_resort(
+                "if that node has a complete copy, and the old host stays off, go on with the copy",
+                "the writes since the copy",
+                candidates::choose_node_command(state, record, replacement),
+            ),
+        )
+    })
+}
+
 /// Returns advice for users on how to recover while a node is down.
 pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
     let name = candidates::node_reference(state, node_id);
@@ -99,6 +118,9 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
             "the writes since its last sync",
             format!("skep volume failover --from {name}"),
         );
+    }
+    if let Some(advice) = replacement_advice(state, node_id) {
+        return advice;
     }
     let (saved, unsaved): (Vec<_>, Vec<_>) =
         volumes_on(state, node_id).partition(|record| lookup::is_protected(state, record));

@@ -58,6 +58,7 @@ fn volume_assignment(
         users: record.users.clone(),
         state: record.state,
         is_established: record.is_established,
+        may_be_copy: record.copied_to.as_ref() == Some(&record.node_id),
     }
 }
 

@@ -90,7 +90,7 @@ impl<'a> DataPlacement<'a> {
 /// The nodes that a task prefers because of its volumes, if it is not pinned to one.
 #[derive(Default)]
 pub struct DataPreference<'a> {
-    /// The node where the task's slot ran last.
+    /// The node where the task's slot ran last, or the host that has replaced it.
     pub previous: Option<&'a NodeId>,
     /// If the slot has not run yet, the nodes that have a volume with one of the task's names, also the only
     /// node that has one without a record. If there are none, the nodes on which other services already
@@ -115,6 +115,10 @@ impl<'a> DataPreference<'a> {
                 .iter()
                 .filter_map(|mount| unrecorded::only_node(state, &mount.name));
             preference.others.extend(found);
+            let own = lookup::slot_volumes(state, task);
+            preference.previous = own
+                .into_iter()
+                .find_map(|record| unrecorded::replacement(state, record));
             let pinning = mounts.iter().filter(|mount| mount.creates_pin());
             let names = BTreeSet::from_iter(pinning.map(|mount| mount.name.as_str()));
             if preference.others.is_empty() && !names.is_empty() {

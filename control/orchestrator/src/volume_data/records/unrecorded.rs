@@ -32,3 +32,19 @@ pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a NodeId> 
         _ => None,
     }
 }
+
+/// Returns the node that has replaced the volume's host: it has the same host name, and an unused volume of this
+/// name without a marker. That volume may be a copy of the data, or it may be empty.
+pub fn replacement<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Option<&'a NodeId> {
+    if state.may_run(&record.node_id) || record.users.is_empty() {
+        return None;
+    }
+    nodes(state, &record.name).into_iter().find(|id| {
+        // Docker also creates a volume for a task that only reads it.
+        let mut users = local_volumes::live_users(state, id, std::slice::from_ref(&record.name));
+        state.may_run(id)
+            && state.name_of_node(id) == record.hostname
+            && record.replicas.iter().all(|replica| replica.node_id != **id)
+            && users.all(|task| task.ran_at.is_none())
+    })
+}

@@ -106,11 +106,13 @@ fn matching_marker<'a>(assignment: &VolumeAssignment, disk: &'a DiskState) -> Op
     marker.filter(|marker| disk.exists && marker.id == assignment.expected.id)
 }
 
-/// Whether the node still has the data that the managers considered lost.
+/// Whether the node has the data that the managers considered lost, or a user's copy of it.
 fn is_resumed(assignment: &VolumeAssignment, disk: &DiskState) -> bool {
     let lost = VolumeMarker {
         generation: assignment.resumes,
         ..assignment.expected.clone()
     };
-    assignment.resumes != 0 && matching_marker(assignment, disk).is_some_and(|marker| marker.satisfies(&lost))
+    let is_copy = assignment.may_be_copy && disk.has_data && disk.marker.is_none();
+    let is_original = matching_marker(assignment, disk).is_some_and(|marker| marker.satisfies(&lost));
+    assignment.resumes != 0 && (is_original || is_copy)
 }
