@@ -111,6 +111,7 @@ fn run(services: &Value, swarm: &Swarm, is_remote: bool) -> (Stack, Report) {
         "name": "shop",
         "services": services,
         "networks": {"default": {"name": "shop_default", "driver": "bridge", "internal": true}},
+        "secrets": {"token": {"name": "shop_token", "file": "/project/src/token"}},
         "volumes": {
             "data": {"name": "shop_data"},
             "foreign": {"name": "foreign", "external": true},

@@ -228,3 +228,19 @@ fn each_warning_is_printed_once_and_the_dangerous_ones_last() {
     );
     assert!(lines[2].contains("will be created empty"), "{lines:?}");
 }
+
+#[test]
+fn the_plan_warns_if_an_init_job_can_write_the_file_of_a_secret() {
+    let warns = |source: &str, condition: &str| {
+        let web = json!({"secrets": [{"source": "token"}], "depends_on": {"init": {"condition": condition}}});
+        let (_, report) = run(&json!({"init": mounting(&[source]), "web": web}), &swarm(), false);
+        let expected = "the secret in /project/src/token is read before the job init runs";
+        report.warnings.iter().any(|warning| warning.contains(expected))
+    };
+    let sources = ["./src", "./src/token", "./src:ro", "./many", "data"];
+    assert_eq!(
+        sources.map(|source| warns(source, "service_completed_successfully")),
+        [true, true, false, false, false]
+    );
+    assert!(!warns("./src", "service_started"));
+}

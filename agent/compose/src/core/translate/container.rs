@@ -54,7 +54,7 @@ pub fn translate(cx: &mut Context, image: String) -> ContainerSpec {
             Some(check) => Some(healthcheck(check)),
             // Disable the image's health check for a job that another service waits for, such as a database
             // migration. That check usually probes a server, so the swarm would kill the job as unhealthy.
-            None => is_awaited(cx).then(disabled_healthcheck),
+            None => is_awaited(cx.project, cx.key).then(disabled_healthcheck),
         },
         hosts: hosts(cx),
         dns: Some(dns).filter(|dns| !json::is_empty(dns)),

@@ -24,10 +24,10 @@ pub fn sorted<'a>(project: &'a Project, report: &mut Report) -> Vec<(&'a String,
 }
 
 /// Whether another service waits for this service to complete. An awaited service is deployed as a job.
-pub fn is_awaited(cx: &Context) -> bool {
-    let services = cx.project.services.values();
+pub fn is_awaited(project: &Project, key: &str) -> bool {
+    let services = project.services.values();
     services
-        .filter_map(|service| service.depends_on.get(cx.key))
+        .filter_map(|service| service.depends_on.get(key))
         .any(|dependency| dependency.condition == Condition::Completed)
 }
 

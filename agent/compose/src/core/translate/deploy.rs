@@ -15,7 +15,7 @@ pub fn mode(cx: &mut Context) -> ServiceMode {
         cx.error("deploy.replicas", "a global service has one task on each node");
     }
     let replicas = replicas.unwrap_or(1);
-    match (mode, is_awaited(cx)) {
+    match (mode, is_awaited(cx.project, cx.key)) {
         ("global-job", _) | ("global", true) => ServiceMode::GlobalJob(GlobalJob {}),
         ("global", false) => ServiceMode::Global(GlobalMode {}),
         ("replicated-job", _) | ("" | "replicated", true) => ServiceMode::ReplicatedJob(ReplicatedJob {
@@ -47,7 +47,7 @@ pub fn restart(cx: &mut Context) -> Option<RestartPolicy> {
     let (condition, max_attempts) = match (name, attempts.parse()) {
         // A job that another service waits for, such as a database migration, is not restarted if it fails.
         // Compose does the same.
-        ("", _) if is_awaited(cx) => (RestartCondition::None, 0),
+        ("", _) if is_awaited(cx.project, cx.key) => (RestartCondition::None, 0),
         ("", _) => return None,
         ("no", _) => (RestartCondition::None, 0),
         ("always" | "unless-stopped", _) => (RestartCondition::Any, 0),

@@ -5,8 +5,10 @@ use skep_model::{
     ContainerSpec, Driver, FileTarget, SecretOrConfigKind, SecretOrConfigReference, SecretOrConfigSpec,
 };
 use skep_orchestrator::secret_config::check_spec;
+use skep_orchestrator::volume_data::bind_mounts::is_within;
 
 use super::context::Context;
+use super::dependencies::is_awaited;
 use crate::core::project::{FileReference, SecretOrConfig};
 
 const DEFAULT_MODE: u32 = 0o444;
@@ -78,7 +80,10 @@ fn require(cx: &mut Context, kind: SecretOrConfigKind, object: &SecretOrConfig) 
     let data = match (object.file.as_str(), object.environment.as_str()) {
         ("", "") => object.content.clone().into_bytes(),
         ("", variable) => cx.client.variable(variable)?.into_bytes(),
-        (file, _) => cx.client.read(file)?,
+        (file, _) => {
+            warn_of_writer(cx, kind, file);
+            cx.client.read(file)?
+        }
     };
     let templating = Some(&object.template_driver).filter(|driver| !driver.is_empty());
     let spec = SecretOrConfigSpec {
@@ -91,6 +96,26 @@ fn require(cx: &mut Context, kind: SecretOrConfigKind, object: &SecretOrConfig) 
         }),
     };
     add(cx, kind, spec)
+}
+
+/// Warns if an init job can write to the file. Compose mounts the file, so its containers see what the job writes.
+fn warn_of_writer(cx: &mut Context, kind: SecretOrConfigKind, file: &str) {
+    let project = cx.project;
+    let mut jobs = project
+        .services
+        .iter()
+        .filter(|(key, _)| is_awaited(project, key));
+    let writer = jobs.find(|(_, job)| {
+        let mut binds = job.volumes.iter().filter(|mount| mount.r#type == "bind");
+        binds.any(|mount| !mount.read_only && is_within(file, &mount.source))
+    });
+    if let Some((job, _)) = writer {
+        cx.report.warn(format!(
+            "the {} in {file} is read before the job {job} runs. If that job writes the file, tasks get the old \
+             content: use a bind mount or a volume instead",
+            kind.as_str()
+        ));
+    }
 }
 
 pub fn add(cx: &mut Context, kind: SecretOrConfigKind, spec: SecretOrConfigSpec) -> anyhow::Result<()> {
