@@ -10,6 +10,7 @@
 //! - [`swarm`] queries a swarm, [`http`] sends raw API requests, and [`command`] runs child processes with a
 //!   deadline.
 //! - [`health`] checks that `skep status` reports a fault, and that its advice works.
+//! - [`volume_setups`] deploys ordinary stacks with volumes.
 //! - [`client`] sends requests from outside the swarm, and [`session`] measures long-lived and new
 //!   connections.
 //! - [`pause`] stops or starves a node's processes. [`small_disk`] gives an agent a disk that tests can fill.
@@ -59,6 +60,7 @@ pub mod switch_rules;
 pub mod systemd_resolved;
 pub mod testbox;
 pub mod tools;
+pub mod volume_setups;
 pub mod wait;
 pub mod webhook;
 

@@ -3,7 +3,7 @@
 //! `local_volumes.rs` compares the scheduling on several nodes, `renames.rs` what a renamed database finds,
 //! `resolver.rs` the forwarding of DNS queries, and `host_configurations.rs` the effect of an administrator's
 //! rules. `partial_faults.rs` breaks nodes in part. `gwbridge.rs` checks that Skep restores the bridge that
-//! Swarm needs.
+//! Swarm needs. `volume_setups.rs` runs ordinary stacks with volumes.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
@@ -24,6 +24,7 @@ mod round_trips;
 mod script;
 mod side;
 mod stacks;
+mod volume_setups;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -249,6 +250,7 @@ fn main() -> ExitCode {
         suite::run(Fixture::build, tests),
         suite::run_without_fixture(local_volumes::TESTS),
         suite::run_without_fixture(renames::TESTS),
+        suite::run_without_fixture(volume_setups::TESTS),
         suite::run_without_fixture(host_configurations::TESTS),
         suite::run_without_fixture(gwbridge::TESTS),
         suite::run_without_fixture(partial_faults::TESTS),
