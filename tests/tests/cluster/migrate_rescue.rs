@@ -13,8 +13,9 @@ use super::DEFAULT_TIMEOUT;
 pub const TESTS: &[Test<()>] = &[gate("a_docker_swarm_is_rescued", a_docker_swarm_is_rescued)];
 
 const COPY: &str = "/run/old-swarm";
-/// Appends its secret to a file in its volume at each start.
+/// Appends its secret to a file in its volume at each start. Its second volume stays empty.
 const DATABASE: &str = "docker service create --quiet --detach --name db --secret password --network back --stop-grace-period 0s \
+    --mount type=volume,source=empty,target=/empty \
     --mount type=volume,source=data,target=/data busybox sh -c 'cat /run/secrets/password >>/data/seen; sleep 9999'";
 const NODES: &str = "{{.ID}} {{.Description.Hostname}} {{.Spec.Role}} {{.Spec.Labels}} {{.Status.State}}";
 
