@@ -284,6 +284,12 @@ pub fn has_ended(task: &Task) -> bool {
     observed_state(task) > TaskState::Running
 }
 
+/// Whether the task's node has stopped the task although it should run, because Docker was stopped there. That
+/// is no failure of the task: it counts like the loss of its node.
+pub fn is_stopped_by_node(task: &Task) -> bool {
+    should_run(task) && task.status.state == TaskState::Shutdown
+}
+
 /// Whether the constraint enforcer has rejected the task, but the task's node has not stopped it yet.
 pub fn is_evicted(task: &Task) -> bool {
     task.evicted_from.is_some()

@@ -458,7 +458,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         }
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became
         // unhealthy.
-        let has_failed = has_ended(&task) || task.status.unhealthy;
+        let has_failed = has_ended(&task) && !is_stopped_by_node(&task) || task.status.unhealthy;
         if has_failed && should_run(&task) && task.failed_at.is_none() {
             task.failed_at = Some(at.now);
         }

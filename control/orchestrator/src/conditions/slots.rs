@@ -69,7 +69,9 @@ impl<'a> Slot<'a> {
         let Some(live) = self.live() else {
             let ends = [TaskState::Failed, TaskState::Rejected, TaskState::Complete];
             let last = self.tasks.last().copied();
-            return last.filter(|task| ends.contains(&task.status.state()));
+            let has_reason =
+                |task: &Task| task.status.state == TaskState::Shutdown && !task.status.err.is_empty();
+            return last.filter(|task| ends.contains(&task.status.state()) || has_reason(task));
         };
         if !live.status.err.is_empty() && !self.waits_normally(state, live, now) {
             return Some(live);

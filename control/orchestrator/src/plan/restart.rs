@@ -28,7 +28,7 @@ pub enum ReplaceReason {
 
 /// Returns the reason why the task must be replaced, or `None` if the task can stay.
 pub fn replace_reason(round: &Round, task: &Task) -> Option<ReplaceReason> {
-    if !task.node_id.is_empty() && is_lost(round.node(task)) {
+    if !task.node_id.is_empty() && is_lost(round.node(task)) || is_stopped_by_node(task) {
         return Some(ReplaceReason::NodeLost);
     }
     if has_ended(task) || is_evicted(task) {

@@ -159,3 +159,23 @@ fn a_drain_waits_only_for_a_task_that_may_write() {
         assert_eq!(nodes_with(&world, TaskState::Shutdown), ["n1"]);
     }
 }
+
+#[test]
+fn a_task_that_stops_with_docker_is_replaced_at_once_and_uses_no_attempt() {
+    let mut world = running(|spec| {
+        restart(spec, RestartCondition::OnFailure, 1);
+        spec.task.restart.get_or_insert_default().delay = Some(60 * SECOND);
+    });
+    for _ in 0..3 {
+        world.now += SECOND;
+        world.report("web.1", TaskState::Shutdown);
+        world.settle();
+        assert_eq!(serving(&world.state, &"web".into()).count(), 1);
+    }
+    assert!(world.state.tasks.values().all(|task| task.failed_at.is_none()));
+
+    let mut world = running(|spec| restart(spec, RestartCondition::None, 0));
+    world.report("web.1", TaskState::Shutdown);
+    world.settle();
+    assert_eq!(world.state.tasks.len(), 1);
+}
