@@ -39,19 +39,26 @@ struct Stat {
 
 impl Process {
     /// Returns `None` unless the process exists and its cgroup is named after the container.
-    pub fn find(container_id: &str, pid: i64) -> Option<Process> {
-        let pid = i32::try_from(pid).ok().filter(|pid| *pid > 1)?;
-        let started_at = read_stat(pid).ok()?.started_at;
-        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        groups
-            .contains(container_id)
-            .then_some(Process { pid, started_at })
+    ///
+    /// # Errors
+    /// procfs cannot be read, so the process may or may not exist.
+    pub fn find(container_id: &str, pid: i64) -> io::Result<Option<Process>> {
+        let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 1) else {
+            return Ok(None);
+        };
+        let found = read_stat(pid).and_then(|Stat { started_at, .. }| {
+            let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+            Ok(groups
+                .contains(container_id)
+                .then_some(Process { pid, started_at }))
+        });
+        found.or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })
     }
 
     /// Like [`Self::find`], for a process that was found earlier. If it is gone, the result has ended.
-    fn find_again(container_id: &str, pid: i32) -> Process {
+    fn find_again(container_id: &str, pid: i32) -> io::Result<Process> {
         let started_at = u64::MAX;
-        Process::find(container_id, pid.into()).unwrap_or(Process { pid, started_at })
+        Ok(Process::find(container_id, pid.into())?.unwrap_or(Process { pid, started_at }))
     }
 
     pub fn pid(self) -> i64 {
@@ -62,7 +69,7 @@ impl Process {
     pub fn has_ended(self) -> bool {
         match read_stat(self.pid) {
             Ok(stat) => stat.is_zombie || stat.started_at != self.started_at,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
+            Err(error) => is_gone(&error),
         }
     }
 
@@ -91,12 +98,12 @@ pub fn save(files: &TaskFiles, container: &Container, process: Process) -> io::R
 }
 
 /// Returns what [`save`] has stored. The containers have only their ids, process id and stop signal. A task
-/// whose record is missing or damaged is left out. Blocks on the disk.
+/// whose record or process cannot be read is left out. Blocks on the disk.
 pub fn load(files: &TaskFiles) -> Result<Vec<(Container, Process)>, FileError> {
     let load_task = |task_id| {
         let bytes = disk::read(&files.directory(&task_id).join(RECORD_FILE)).ok()?;
         let record: Record = serde_json::from_slice(&bytes).ok()?;
-        let process = Process::find_again(&record.container_id, record.pid);
+        let process = Process::find_again(&record.container_id, record.pid).ok()?;
         let container = Container {
             id: record.container_id,
             task_id,
@@ -126,6 +133,11 @@ pub fn stop_signal(text: &str) -> Signal {
     signal.unwrap_or(Signal::SIGTERM)
 }
 
+/// Whether an error of procfs means that the process does not exist. ESRCH comes if it ends during the read.
+fn is_gone(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(Errno::ESRCH as i32)
+}
+
 fn read_stat(pid: i32) -> io::Result<Stat> {
     let bytes = fs::read(format!("/proc/{pid}/stat"))?;
     let text = String::from_utf8_lossy(&bytes);
@@ -149,10 +161,19 @@ mod tests {
     }
 
     #[test]
+    fn a_lack_of_resources_is_no_exit() {
+        let errors = [Errno::ENOENT, Errno::ESRCH, Errno::EMFILE, Errno::ENOMEM];
+        assert_eq!(
+            errors.map(|errno| is_gone(&errno.into())),
+            [true, true, false, false]
+        );
+    }
+
+    #[test]
     fn a_process_of_another_container_or_with_a_reused_id_is_not_taken() {
         let pid = std::process::id().into();
-        assert_eq!(Process::find("no-such-container", pid), None);
-        let own = Process::find("", pid).unwrap();
+        assert_eq!(Process::find("no-such-container", pid).unwrap(), None);
+        let own = Process::find("", pid).unwrap().unwrap();
         assert!(!own.has_ended());
         let started_at = own.started_at - 1;
         assert!(Process { started_at, ..own }.has_ended());

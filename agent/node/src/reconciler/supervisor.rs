@@ -57,8 +57,13 @@ impl Supervisor {
 
     /// Records the process of a container that the Engine has just inspected.
     pub fn track(&mut self, container: &Container) {
-        if let Phase::Running { pid } = container.phase
-            && let Some(process) = Process::find(&container.id, pid)
+        let Phase::Running { pid } = container.phase else {
+            return;
+        };
+        let found = Process::find(&container.id, pid).inspect_err(|error| {
+            tracing::warn!(task = %container.task_id, error = %chain(error), "cannot find the process of a task");
+        });
+        if let Ok(Some(process)) = found
             && self.processes.insert(container.id.clone(), process) != Some(process)
         {
             let (files, container) = (self.worker.files.clone(), container.clone());
