@@ -260,7 +260,7 @@ impl Reconciler {
                 event = events.recv() => self.handle_events(event, &mut events),
                 () = sleep_until(wake.unwrap_or(self.started)), if wake.is_some() => Ok(()),
                 () = sleep_until(exit_check_at) => {
-                    self.supervisor.check_exits(&mut self.observed);
+                    self.supervisor.check(&mut self.observed);
                     exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
                     Ok(())
                 }

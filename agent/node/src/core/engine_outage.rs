@@ -2,12 +2,13 @@
 //! containers' processes itself: it reports those that have ended, and stops those that must stop.
 //! `control/orchestrator/src/plan/engine_outage.rs` decides which tasks move to other nodes.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_docker::core::container::{Container, Phase};
 use skep_model::desired_state::DesiredState;
 use skep_model::{RestartCondition, TaskAssignment, TaskId, TaskState, TaskStatus, Timestamp};
+use skep_orchestrator::lifecycle;
 
 use super::plan::{Observed, PROCESS_ENDED, status};
 
@@ -21,12 +22,15 @@ pub const REPLACE_AFTER: Duration = Duration::from_secs(60);
 /// How often the node looks for exits that a responding Engine has missed.
 pub const EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
+/// What the node knows without the Engine.
 pub struct Outage {
-    pub duration: Duration,
+    /// For how long the Engine has been lost. `None` while it responds, even slowly.
+    pub duration: Option<Duration>,
     /// Whether the Engine has listed its containers since the agent started.
     pub has_listed: bool,
-    /// The ids of the containers whose process has ended.
-    pub ended: BTreeSet<String>,
+    /// For how long each process is known to have ended, by container id, if the Engine has not reported the
+    /// exit. Even an Engine that responds misses an exit if containerd or the container's shim hangs.
+    pub ended: BTreeMap<String, Duration>,
 }
 
 /// Returns the new statuses of tasks. `wall` is the wall-clock time.
@@ -40,29 +44,15 @@ pub fn reports(
     desired.assignments.tasks.values().filter_map(report).collect()
 }
 
-/// Returns the new status of a task whose process ended at least `age` ago, while the Engine responds but
-/// still shows the container as running. That happens if containerd or the container's shim hangs.
-pub fn report_missed_exit(
-    desired: &DesiredState,
-    observed: &Observed,
-    container: &Container,
-    age: Duration,
-    wall: Timestamp,
-) -> Option<(TaskId, TaskStatus)> {
-    let task = desired.task(&container.task_id)?;
-    // A slow Engine must not turn a task that has completed into one that has failed.
-    let wait = if needs_exit_code(task) {
-        TAKEOVER_AFTER
-    } else {
-        EXIT_CHECK_INTERVAL
-    };
-    let outage = Outage {
-        duration: age,
-        has_listed: false,
-        ended: [container.id.clone()].into(),
-    };
-    let status = next_status(task, observed, &outage, wall).filter(|_| age >= wait)?;
-    Some((task.id.clone(), status))
+/// How long the node waits for the Engine's report of an exit before the task counts as unhealthy. That is a
+/// failure, and a slow Engine must not turn a task that has completed into one that has failed.
+fn unhealthy_after(task: &TaskAssignment, outage: &Outage) -> Duration {
+    match outage.duration {
+        _ if lifecycle::may_complete(&task.service.labels) => TAKEOVER_AFTER,
+        Some(_) => Duration::ZERO,
+        None if needs_exit_code(task) => TAKEOVER_AFTER,
+        None => EXIT_CHECK_INTERVAL,
+    }
 }
 
 fn needs_exit_code(task: &TaskAssignment) -> bool {
@@ -83,19 +73,20 @@ fn next_status(
     }
     let mut containers = observed.containers.values();
     let container = containers.find(|container| container.task_id == task.id);
-    let has_ended = container.is_some_and(|container| {
-        matches!(container.phase, Phase::Exited { .. }) || outage.ended.contains(&container.id)
-    });
+    let ended_for = container.and_then(|container| outage.ended.get(&container.id).copied());
+    let waited = outage.duration.or(ended_for)?;
+    let has_ended =
+        ended_for.is_some() || container.is_some_and(|one| matches!(one.phase, Phase::Exited { .. }));
     if task.should_stop() {
         // A start that the Engine has not answered may still take effect.
         let never_started = state < TaskState::Starting
             && container.is_none_or(|container| container.phase == Phase::Created)
             && outage.has_listed
             && !observed.inspecting.contains(&task.id);
-        let is_stopped = (has_ended || never_started) && outage.duration >= TAKEOVER_AFTER;
+        let is_stopped = (has_ended || never_started) && waited >= TAKEOVER_AFTER;
         return is_stopped.then(|| status(TaskState::Shutdown, "shutdown", String::new(), container, wall));
     }
-    if !has_ended {
+    if !has_ended || waited < unhealthy_after(task, outage) {
         return None;
     }
     let is_job = task.desired_state == TaskState::Complete;
@@ -105,7 +96,7 @@ fn next_status(
     } else {
         TAKEOVER_AFTER
     };
-    if outage.duration >= wait {
+    if waited >= wait {
         return Some(ended(TaskState::Failed));
     }
     // An unhealthy task gets no traffic. It also counts as failed, which a job may not have.
@@ -123,9 +114,9 @@ fn next_status(
 pub fn to_stop<'a>(desired: &DesiredState, observed: &'a Observed, outage: &Outage) -> Vec<&'a Container> {
     let must_stop = |container: &&Container| {
         let task = desired.task(&container.task_id);
-        outage.duration >= TAKEOVER_AFTER
+        outage.duration >= Some(TAKEOVER_AFTER)
             && matches!(container.phase, Phase::Running { .. })
-            && !outage.ended.contains(&container.id)
+            && !outage.ended.contains_key(&container.id)
             && task.map_or(desired.complete, |task| task.should_stop())
     };
     observed.containers.values().filter(must_stop).collect()

@@ -10,15 +10,12 @@ use skep_common::blocking::blocking;
 use skep_docker::core::container::{Container, Phase};
 use skep_host::error_format::chain;
 use skep_manager::Clock;
-use skep_model::{TaskId, TaskStatus};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::worker::Worker;
-use crate::core::engine_outage::{
-    Outage, REPLACE_AFTER, RESTART_GRACE, report_missed_exit, reports, to_stop,
-};
+use crate::core::engine_outage::{Outage, REPLACE_AFTER, RESTART_GRACE, reports, to_stop};
 use crate::core::plan::Observed;
 use crate::core::self_report::Component;
 use crate::io::container_process::{self, Process};
@@ -140,43 +137,35 @@ impl Supervisor {
         !self.missed_exits.is_empty()
     }
 
-    /// Reports the tasks whose process has ended, although the Engine shows their container as running.
-    pub fn check_exits(&mut self, observed: &mut Observed) {
+    /// Finds the processes that have ended, although their container still counts as running.
+    fn find_exits(&mut self, observed: &Observed) {
         let has_ended = |container: &&Container| {
             let process = self.processes.get(&container.id);
             process.is_some_and(|process| {
                 container.phase == Phase::Running { pid: process.pid() } && process.has_ended()
             })
         };
-        let desired = self.worker.channels.desired.borrow().clone();
-        let mut before = std::mem::take(&mut self.missed_exits);
-        let mut reports = Vec::new();
-        for container in observed.containers.values().filter(has_ended) {
-            let since = before.remove(&container.id).unwrap_or_else(Instant::now);
-            self.missed_exits.insert(container.id.clone(), since);
-            let wall = Clock::default().now();
-            reports.extend(report_missed_exit(
-                &desired,
-                observed,
-                container,
-                since.elapsed(),
-                wall,
-            ));
-        }
-        self.publish(observed, reports);
+        let since = |id| self.missed_exits.get(id).copied().unwrap_or_else(Instant::now);
+        let ended = observed.containers.values().filter(has_ended);
+        self.missed_exits = ended.map(|one| (one.id.clone(), since(&one.id))).collect();
     }
 
-    fn check(&mut self, observed: &mut Observed) {
-        let ended = self.processes.iter().filter(|(_, process)| process.has_ended());
+    /// Reports the exits that the Engine has missed. In an outage, also stops the tasks that must stop.
+    pub fn check(&mut self, observed: &mut Observed) {
+        self.find_exits(observed);
+        if self.lost_at.is_none() && self.missed_exits.is_empty() {
+            return;
+        }
+        let ended = self.missed_exits.iter();
         let outage = Outage {
-            duration: self.outage_duration(),
+            duration: self.lost_at.map(|at| at.elapsed()),
             has_listed: self.has_listed,
-            ended: ended.map(|(id, _)| id.clone()).collect(),
+            ended: ended.map(|(id, since)| (id.clone(), since.elapsed())).collect(),
         };
-        if outage.duration > RESTART_GRACE {
+        if outage.duration > Some(RESTART_GRACE) {
             self.worker.channels.reporter.update(|self_report| {
                 self_report.set_problems(Component::Engine, [NO_RESPONSE.to_string()]);
-                self_report.lacks_engine = outage.duration >= REPLACE_AFTER;
+                self_report.lacks_engine = outage.duration >= Some(REPLACE_AFTER);
             });
         }
         let desired = self.worker.channels.desired.borrow().clone();
@@ -190,10 +179,6 @@ impl Supervisor {
             });
         }
         let reports = reports(&desired, observed, &outage, Clock::default().now());
-        self.publish(observed, reports);
-    }
-
-    fn publish(&self, observed: &mut Observed, reports: Vec<(TaskId, TaskStatus)>) {
         if !reports.is_empty() {
             observed.statuses.extend(reports);
             let statuses = Arc::new(observed.statuses.clone());

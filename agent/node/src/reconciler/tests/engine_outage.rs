@@ -218,3 +218,19 @@ async fn an_engine_whose_containerd_hangs_counts_as_lost() {
     sleep(REPLACE_AFTER * 3).await;
     assert!(node.channels.self_report.borrow().lacks_engine);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_list_does_not_fail_a_task_that_has_completed() {
+    let (node, mut process) = hang_with("true").await;
+    node.edit(ID, |task| {
+        task.spec.restart.get_or_insert_default().condition = RestartCondition::OnFailure.into();
+    });
+    sleep(RELIST_INTERVAL + SETTLE_TIME).await;
+    process.kill();
+    node.engine.script().exits_with_zero = true;
+    node.engine.script().set(ID, "exited", "die");
+    sleep(SHORT_TIMEOUT).await;
+    assert!(!current(&node).unhealthy);
+    node.engine.script().held.clear();
+    node.reaches(ID, Complete, SHORT_TIMEOUT).await;
+}
