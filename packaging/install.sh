@@ -79,7 +79,6 @@ install_skep() {
 	new_files >"$list"
 	systemctl daemon-reload
 	systemctl --quiet enable skep.service
-	systemctl --quiet enable --now skep-shutdown.service
 	systemctl restart skep.service || echo "Skep does not start. To see why: systemctl status skep"
 	"$here/scripts/postinst" configure "$before"
 }
@@ -97,7 +96,7 @@ remove_files() {
 remove_skep() {
 	if [ -e "$list" ]; then
 		"$here/scripts/prerm" remove
-		systemctl --quiet disable --now skep.service skep-shutdown.service skep-backup.timer
+		systemctl --quiet disable --now skep.service skep-backup.timer
 		installed=$(cat "$list")
 		rm "$list"
 		echo "$installed" | remove_files

@@ -40,6 +40,7 @@ mv zsh/vendor-completions zsh/site-functions
 /usr/bin/skep
 /usr/lib/skep
 /usr/lib/systemd/system/skep*
+/usr/lib/systemd/system/docker.service.d
 /usr/share/bash-completion/completions/skep
 /usr/share/fish/vendor_completions.d/skep.fish
 /usr/share/zsh/site-functions/_skep
@@ -56,14 +57,13 @@ if [ "$1" = 1 ]; then set -- install; else set -- upgrade; fi
 
 %post
 if [ "$1" = 1 ]; then
-	systemctl --quiet enable skep.service skep-shutdown.service
+	systemctl --quiet enable skep.service
 	set -- configure ""
 else
 	set -- configure older
 fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
-	systemctl start skep-shutdown.service
 	systemctl restart skep.service || echo "Skep does not start. To see why: systemctl status skep"
 fi
 %include %{skep_scripts}/postinst
@@ -72,9 +72,9 @@ fi
 [ "$1" = 0 ] || exit 0
 set -- remove
 %include %{skep_scripts}/prerm
-systemctl --quiet disable skep.service skep-shutdown.service skep-backup.timer
+systemctl --quiet disable skep.service skep-backup.timer
 if [ -d /run/systemd/system ]; then
-	systemctl stop skep.service skep-shutdown.service skep-backup.timer
+	systemctl stop skep.service skep-backup.timer
 fi
 
 %postun

@@ -95,9 +95,9 @@ pub enum Command {
         #[command(flatten)]
         log: LogOptions,
     },
-    /// Make Docker stop all containers when the host shuts down; started by systemd
+    /// End all containers when Docker is stopped; started by systemd
     #[command(hide = true)]
-    Shutdown,
+    Shutdown(options::Options),
     /// Take this node out of its swarm and remove what Skep created here; run by the package
     #[command(hide = true)]
     Uninstall {

@@ -51,7 +51,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             logging::init(&log)?;
             runtime.block_on(socket_relay::run(socket, docker_socket::ENGINE_SOCKET.into()))
         }
-        Command::Shutdown => runtime.block_on(skep_node::host_shutdown::run()),
+        Command::Shutdown(agent) => runtime.block_on(skep_node::docker_stop::run(&agent)),
         Command::Uninstall { keep: true, agent } => daemon::save_for_purge(&agent),
         Command::Uninstall { keep: false, agent } => {
             logging::init(&agent.log)?;

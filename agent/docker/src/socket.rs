@@ -4,4 +4,5 @@
 mod daemon_json;
 pub mod listen_addresses;
 pub mod live_restore;
+pub mod restart_lock;
 pub mod takeover;

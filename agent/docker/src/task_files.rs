@@ -16,6 +16,9 @@ use skep_model::TaskId;
 use crate::core::secret_files::SecretFile;
 use crate::core::userns_remap::UsernsRemap;
 
+/// An empty file in the directory of a task that still ran when Docker was stopped.
+const STOPPED_FILE: &str = "stopped-with-docker";
+
 /// A file's path on the host, and its path in the container.
 pub type FileMount = (PathBuf, String);
 
@@ -42,6 +45,19 @@ impl TaskFiles {
     /// The task's directory on disk.
     pub fn directory(&self, task_id: &TaskId) -> PathBuf {
         self.disk.join(task_id.as_str())
+    }
+
+    /// Records that a stop of Docker ends the task. The record outlasts a reboot.
+    pub fn record_docker_stop(&self, task_id: &TaskId) -> Result<(), FileError> {
+        let directory = self.directory(task_id);
+        let path = directory.join(STOPPED_FILE);
+        let written = fs::create_dir_all(&directory).and_then(|()| fs::write(&path, ""));
+        written.on_file("write", &path)
+    }
+
+    /// Whether [`Self::record_docker_stop`] was called for the task.
+    pub fn has_docker_stop(&self, task_id: &TaskId) -> bool {
+        self.directory(task_id).join(STOPPED_FILE).exists()
     }
 
     /// Writes the files to a new tmpfs for the task, replacing an earlier one.

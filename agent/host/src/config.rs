@@ -17,9 +17,9 @@ use crate::docker_socket;
 use crate::options::Options;
 
 const DEFAULT_PATH: &str = "/etc/skep/skep.toml";
-/// The commands that use the configuration file: the long-running ones, and `uninstall`, which removes what
-/// the agent created.
-const CONFIGURED_COMMANDS: [&str; 4] = ["agent", "relay", "tunnel", "uninstall"];
+/// The commands that use the configuration file: the long-running ones, and those that need the agent's
+/// directories.
+const CONFIGURED_COMMANDS: [&str; 5] = ["agent", "relay", "tunnel", "uninstall", "shutdown"];
 
 /// The validated settings of the configuration file.
 #[derive(Debug, Default)]

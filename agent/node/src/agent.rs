@@ -97,7 +97,6 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         flow_history: options.flow_history,
         floating_ip_hook: options.floating_ip_hook.clone(),
         newest_level: options.newest_level,
-        is_shutting_down: tokio::sync::watch::Sender::new(false),
         settings: options.settings.into(),
         ui: tokio::sync::watch::Sender::default(),
         clock: Clock::default(),

@@ -7,4 +7,5 @@ pub mod dynamic_ports;
 pub mod interface_record;
 pub mod local_networks;
 pub mod nat;
+pub mod running_containers;
 pub mod seen_raft_index;

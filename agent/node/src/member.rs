@@ -175,10 +175,7 @@ impl Member {
                 network.clone(),
                 channels.applied.clone(),
             ));
-            self.spawn(anycast::run(
-                anycast::Channels::new(&channels),
-                context.is_shutting_down.subscribe(),
-            ));
+            self.spawn(anycast::run(anycast::Channels::new(&channels)));
             let reporter = channels.reporter();
             self.spawn(health::watch_disks(context.host_context(), move |disk| {
                 reporter.update(|self_report| self_report.full_disk = disk);

@@ -35,9 +35,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::core::engine_outage::EXIT_CHECK_INTERVAL;
+use crate::core::engine_outage::{EXIT_CHECK_INTERVAL, stopped_with_docker};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
-use crate::core::self_report::Component;
 use crate::core::stale_files::stale_tasks;
 use crate::image_fetcher::ImageFetcher;
 
@@ -97,6 +96,8 @@ struct Reconciler {
     file_scan: JoinSet<Result<BTreeSet<TaskId>, FileError>>,
     /// Whether local networks may have become unused.
     needs_network_cleanup: bool,
+    /// How many periodic lists have succeeded since a stop of Docker was announced.
+    lists_since_docker_stop: u32,
 }
 
 /// How many containers are created or started at a time. Each keeps about one core busy, and a large service
@@ -163,6 +164,7 @@ impl Reconciler {
             tasks_with_files: BTreeSet::new(),
             file_scan: JoinSet::new(),
             needs_network_cleanup: true,
+            lists_since_docker_stop: 0,
         }
     }
 
@@ -172,11 +174,7 @@ impl Reconciler {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
-                    let problem = self.engine_defect();
-                    self.worker.channels.reporter.update(|self_report| {
-                        self_report.set_problems(Component::Engine, problem);
-                        self_report.lacks_engine = false;
-                    });
+                    self.report_engine_response();
                     let error = self.run_connected(events).await;
                     self.supervisor.engine_lost();
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
@@ -186,6 +184,13 @@ impl Reconciler {
             let delay = tokio::time::sleep(backoff.next(rand::random()));
             self.supervisor.during(&mut self.observed, delay).await;
         }
+    }
+
+    fn report_engine_response(&mut self) {
+        self.lists_since_docker_stop = 0;
+        let defect = self.engine_defect();
+        let reporter = &self.worker.channels.reporter;
+        reporter.update(|self_report| self_report.record_engine_response(defect));
     }
 
     /// The node's problem if its tasks would crash the Engine. The node then gets no new tasks.
@@ -308,7 +313,12 @@ impl Reconciler {
     }
 
     fn execute(&mut self, action: Action, desired: &DesiredState) {
-        if let Action::Report { task_id, status } = action {
+        if let Action::Report { task_id, mut status } = action {
+            if matches!(status.state(), TaskState::Complete | TaskState::Failed)
+                && self.worker.has_docker_stop(&task_id)
+            {
+                status = stopped_with_docker(status);
+            }
             tracing::debug!(task = %task_id, message = %status.message, err = %status.err, "task");
             self.observed.statuses.insert(task_id, status);
             return;

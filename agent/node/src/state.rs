@@ -58,8 +58,6 @@ pub struct AgentContext {
     pub floating_ip_hook: Option<PathBuf>,
     /// The newest feature level that this agent supports.
     pub newest_level: u32,
-    /// Set when the host is shutting down. See `host_shutdown.rs`.
-    pub is_shutting_down: watch::Sender<bool>,
     /// The settings that the agent was started with.
     pub settings: Arc<[Setting]>,
     pub clock: Clock,

@@ -289,8 +289,8 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn ui_link(&self, _duration: &str, _may_change: bool) -> Result<UiLink, ApiError> {
         Err(page_not_found())
     }
-    /// Notifies the node that its host is shutting down.
-    fn notify_host_shutdown(&self) {}
+    /// Notifies the node that Docker is about to stop with all its containers.
+    fn notify_docker_stop(&self) {}
     /// Handles `POST /skep/volume-backups`, which the volume backup commands send to a manager. The request
     /// and the response are encoded JSON. Their types are in `agent/volume/src/api/requests.rs`.
     async fn backups(&self, _request: Bytes) -> Result<Vec<u8>, ApiError> {

@@ -166,7 +166,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
             ok(&api.daemon.ui_link(duration, access == ["change"]).await?)
         }
         ("POST", ["skep", "shutdown"]) => {
-            api.daemon.notify_host_shutdown();
+            api.daemon.notify_docker_stop();
             ok(&EmptyResponse {})
         }
         ("GET" | "POST", ["skep", ..]) => Err(page_not_found()),

@@ -223,7 +223,6 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
         flow_history: true,
         floating_ip_hook: None,
         newest_level,
-        is_shutting_down: watch::Sender::default(),
         settings: Arc::default(),
         clock: Clock::default(),
         ui: watch::Sender::default(),

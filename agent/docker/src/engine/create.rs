@@ -89,7 +89,7 @@ pub fn create_params(task: &TaskAssignment, context: &NodeContext) -> Result<Cre
         labels: Some(labels(task, context, &name)),
         exposed_ports: Some(exposed_ports.into_iter().collect()),
         stop_signal: non_empty_string(&spec.stop_signal),
-        // Docker uses this timeout when the host shuts down.
+        // Docker uses this timeout when it is stopped.
         stop_timeout: spec
             .stop_grace_period
             .filter(|grace| *grace >= 0)

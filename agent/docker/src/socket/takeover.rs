@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::listen_addresses::{
     self, Hosts, ListenConfig, TAKE_SOCKET, TCP_BYPASS_REMEDY, tcp_bypass_warning,
 };
-use super::{daemon_json, live_restore};
+use super::{daemon_json, live_restore, restart_lock};
 use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
 
@@ -260,7 +260,10 @@ async fn file_with_options() -> anyhow::Result<Option<String>> {
 
 /// Returns dockerd's command line. Prefers the running process over the unit file, because the unit may take
 /// options from variables.
-async fn dockerd_command() -> anyhow::Result<String> {
+///
+/// # Errors
+/// Fails if systemctl cannot be run.
+pub async fn dockerd_command() -> anyhow::Result<String> {
     let pid = property("docker.service", "MainPID").await?;
     match fs::read(format!("/proc/{pid}/cmdline")) {
         Ok(command) if pid != "0" => Ok(String::from_utf8_lossy(&command).replace('\0', " ")),
@@ -388,6 +391,11 @@ async fn restore_engine_socket(was_running: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether live-restore is on only because Skep has switched it on.
+pub fn owns_live_restore() -> bool {
+    has_live_restore_marker(DROP_IN)
+}
+
 fn has_live_restore_marker(path: &str) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.contains(LIVE_RESTORE_MARKER))
 }
@@ -426,11 +434,14 @@ async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()>
     if was_running {
         steps.push(vec!["start", "docker.service"]);
     }
-    let mut result = Ok(());
-    for step in steps {
-        result = result.and(systemctl(&step).await);
-    }
-    result
+    let restart = async {
+        let mut result = Ok(());
+        for step in steps {
+            result = result.and(systemctl(&step).await);
+        }
+        result
+    };
+    restart_lock::during(restart).await
 }
 
 /// Whether a unit runs, or is about to.

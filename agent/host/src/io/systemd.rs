@@ -35,6 +35,25 @@ pub async fn is_stopping() -> anyhow::Result<bool> {
     Ok(String::from_utf8_lossy(&output.stdout).trim() == "stopping")
 }
 
+/// Whether the unit is being stopped. False during a restart, and if its process has exited by itself.
+///
+/// # Errors
+/// Fails if systemd does not list its jobs.
+pub async fn has_stop_job(unit: &str) -> anyhow::Result<bool> {
+    let output = call(&["list-jobs", "--no-legend", "--full", unit]).await?;
+    if !output.status.success() {
+        bail!(
+            "systemctl list-jobs: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
+    }
+    // The columns are the job's number, unit, type and state.
+    let jobs = String::from_utf8_lossy(&output.stdout);
+    Ok(jobs
+        .lines()
+        .any(|job| job.split_whitespace().nth(2) == Some("stop")))
+}
+
 /// A property of a unit, such as `ActiveState`; empty if there is no such unit.
 ///
 /// # Errors

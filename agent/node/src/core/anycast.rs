@@ -8,13 +8,16 @@ use crate::core::self_report::{Component, SelfReport};
 /// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated` means that no other
 /// node responds to probes.
 ///
-/// A full disk or a stopped Engine does not withdraw the routes, because the node still forwards connections
-/// to other nodes.
+/// A full disk or an Engine that fails does not withdraw the routes, because the node still forwards connections
+/// to other nodes. A stop of Docker does, because the host may be shutting down.
 pub fn reason_to_withdraw(
     assignments: &Assignments,
     self_report: &SelfReport,
     is_isolated: bool,
 ) -> Option<&'static str> {
+    if self_report.is_docker_stopped {
+        return Some("Docker was stopped");
+    }
     let swarm = assignments.swarm.as_ref()?;
     if swarm.is_drained {
         return Some("the node is drained");

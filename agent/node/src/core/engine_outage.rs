@@ -2,7 +2,7 @@
 //! containers' processes itself: it reports those that have ended, and stops those that must stop.
 //! `control/orchestrator/src/plan/engine_outage.rs` decides which tasks move to other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_docker::core::container::{Container, Phase};
@@ -31,6 +31,19 @@ pub struct Outage {
     /// For how long each process is known to have ended, by container id, if the Engine has not reported the
     /// exit. Even an Engine that responds misses an exit if containerd or the container's shim hangs.
     pub ended: BTreeMap<String, Duration>,
+    /// The tasks that still ran when Docker was stopped.
+    pub stopped: BTreeSet<TaskId>,
+}
+
+/// Returns the status of a task that a stop of Docker has ended. Its exit code does not count, because a
+/// server exits with 0 when it is stopped.
+pub fn stopped_with_docker(status: TaskStatus) -> TaskStatus {
+    TaskStatus {
+        state: TaskState::Shutdown.into(),
+        message: "shutdown".to_string(),
+        err: "Docker was stopped on the task's node".to_string(),
+        ..status
+    }
 }
 
 /// Returns the new statuses of tasks. `wall` is the wall-clock time.
@@ -77,6 +90,10 @@ fn next_status(
     let waited = outage.duration.or(ended_for)?;
     let has_ended =
         ended_for.is_some() || container.is_some_and(|one| matches!(one.phase, Phase::Exited { .. }));
+    let shutdown = || status(TaskState::Shutdown, "shutdown", String::new(), container, wall);
+    if has_ended && outage.stopped.contains(&task.id) {
+        return Some(stopped_with_docker(shutdown()));
+    }
     if task.should_stop() {
         // A start that the Engine has not answered may still take effect.
         let never_started = state < TaskState::Starting
@@ -84,7 +101,7 @@ fn next_status(
             && outage.has_listed
             && !observed.inspecting.contains(&task.id);
         let is_stopped = (has_ended || never_started) && waited >= TAKEOVER_AFTER;
-        return is_stopped.then(|| status(TaskState::Shutdown, "shutdown", String::new(), container, wall));
+        return is_stopped.then(shutdown);
     }
     if !has_ended || waited < unhealthy_after(task, outage) {
         return None;

@@ -6,6 +6,7 @@
 //! the problem is found.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use skep_doctor::core::docker_rules;
 use skep_manager::{NodeStatus, Reachability};
@@ -14,6 +15,8 @@ use skep_model::api::finding::Finding;
 use skep_model::{
     Address, Dsr, FullDisk, NodeDescription, NodeFinding, ProviderReport, TunnelKey, Unenforced,
 };
+
+use super::engine_outage::REPLACE_AFTER;
 
 /// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the
 /// problems in this order.
@@ -114,6 +117,8 @@ pub struct SelfReport {
     pub address_conflicts: BTreeMap<u32, String>,
     /// See [`NodeStatus::lacks_engine`].
     pub lacks_engine: bool,
+    /// Whether Docker and its containers are stopping or stopped. See `docker_stop.rs`.
+    pub is_docker_stopped: bool,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
     pub unreachable_nodes: Option<BTreeSet<u32>>,
 }
@@ -124,6 +129,28 @@ impl SelfReport {
         let texts = texts.into_iter().filter(|text| !text.is_empty());
         self.problems.insert(component, texts.collect());
         self.problems.retain(|_, texts| !texts.is_empty());
+    }
+
+    /// Keeps traffic and new tasks away from this node until [`Self::record_engine_response`].
+    pub fn record_docker_stop(&mut self) {
+        self.is_docker_stopped = true;
+        self.set_problems(Component::Engine, ["Docker was stopped on this node".to_string()]);
+    }
+
+    /// Records that the Engine has not responded for `duration`, which is more than a restart takes.
+    pub fn record_engine_outage(&mut self, duration: Duration) {
+        self.lacks_engine = duration >= REPLACE_AFTER;
+        if !self.is_docker_stopped {
+            let text = "the Docker Engine of this node does not respond: see systemctl status docker";
+            self.set_problems(Component::Engine, [text.to_string()]);
+        }
+    }
+
+    /// Ends an outage or a stop. `defect` is the reason why the Engine still cannot run tasks.
+    pub fn record_engine_response(&mut self, defect: Option<String>) {
+        self.lacks_engine = false;
+        self.is_docker_stopped = false;
+        self.set_problems(Component::Engine, defect);
     }
 
     /// The first problem of a component.

@@ -47,6 +47,7 @@ use super::{
     Daemon, State, address_probe, applied_index_report, errors, forward_to_task, managers, network_attach,
     resume_after_restart, status_endpoints, warnings,
 };
+use crate::core::self_report::SelfReport;
 use crate::state::MemberChannels;
 
 impl Daemon {
@@ -338,8 +339,10 @@ impl NodeDaemon for Daemon {
         status_endpoints::ui_link(self, duration, may_change).await
     }
 
-    fn notify_host_shutdown(&self) {
-        self.context.is_shutting_down.send_replace(true);
+    fn notify_docker_stop(&self) {
+        if let Some(channels) = self.channels() {
+            channels.reporter().update(SelfReport::record_docker_stop);
+        }
     }
 
     async fn backups(&self, request: Bytes) -> Result<Vec<u8>, ApiError> {

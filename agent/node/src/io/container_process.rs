@@ -1,6 +1,7 @@
 //! Watches and signals a container's main process through procfs, without the Docker Engine. All other
 //! processes of the container end before this one does, because it is the init of their PID namespace.
 
+use std::time::Duration;
 use std::{fs, io};
 
 use nix::errno::Errno;
@@ -10,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use skep_common::{FileError, disk};
 use skep_docker::core::container::{Container, Health, Phase};
 use skep_docker::task_files::TaskFiles;
+use tokio::time::{sleep, timeout};
 
 /// The name of a [`Record`] in its task's directory.
 const RECORD_FILE: &str = "process.json";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
@@ -71,6 +74,16 @@ impl Process {
             Ok(stat) => stat.is_zombie || stat.started_at != self.started_at,
             Err(error) => is_gone(&error),
         }
+    }
+
+    /// Waits for the end of the process. Returns false if it still runs after `limit`.
+    pub async fn ends_within(self, limit: Duration) -> bool {
+        let ended = async {
+            while !self.has_ended() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(limit, ended).await.is_ok()
     }
 
     /// Sends a signal, unless the process has ended.

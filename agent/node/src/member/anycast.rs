@@ -42,9 +42,9 @@ impl Channels {
 }
 
 /// Runs until it is dropped.
-pub async fn run(channels: Channels, mut is_shutting_down: watch::Receiver<bool>) {
+pub async fn run(channels: Channels) {
     loop {
-        if let Err(error) = reconcile(&channels, &mut is_shutting_down).await {
+        if let Err(error) = reconcile(&channels).await {
             channels
                 .reporter
                 .set_problem(Component::Anycast, Some(chain(&error)));
@@ -54,11 +54,9 @@ pub async fn run(channels: Channels, mut is_shutting_down: watch::Receiver<bool>
 }
 
 /// Keeps the anycast routes up to date. Returns only on an error.
-async fn reconcile(
-    channels: &Channels,
-    is_shutting_down: &mut watch::Receiver<bool>,
-) -> Result<(), LinkError> {
+async fn reconcile(channels: &Channels) -> Result<(), LinkError> {
     let routes = AnycastRoutes::open()?;
+    let mut self_report = channels.reporter.subscribe();
     let mut advertised: Option<BTreeSet<Ipv4Addr>> = None;
     loop {
         let addresses = routes.addresses().await?;
@@ -67,7 +65,7 @@ async fn reconcile(
         } else {
             POLL_INTERVAL
         };
-        let reason = reason(channels, *is_shutting_down.borrow_and_update());
+        let reason = reason(channels);
         // After an agent restart, leave the existing routes alone until the network is up or has failed.
         if reason.is_some() || *channels.applied.borrow() != 0 {
             let desired = if reason.is_some() {
@@ -87,16 +85,13 @@ async fn reconcile(
             }
         }
         tokio::select! {
-            Ok(()) = is_shutting_down.changed() => {}
+            Ok(()) = self_report.changed() => {}
             () = sleep(interval) => {}
         }
     }
 }
 
-fn reason(channels: &Channels, is_shutting_down: bool) -> Option<&'static str> {
-    if is_shutting_down {
-        return Some("the host is shutting down");
-    }
+fn reason(channels: &Channels) -> Option<&'static str> {
     let network = channels.network.borrow().clone();
     let is_isolated = network.is_some_and(|network| {
         let has_probed = !network.alive().borrow().is_empty();

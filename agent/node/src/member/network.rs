@@ -57,10 +57,10 @@ pub async fn run(context: AgentContext, channels: Channels, feeds: Feeds, is_new
     let mut identity = channels.identity.clone();
     let mut desired = channels.desired.clone();
     let mut statuses = channels.statuses.clone();
-    let mut shutting_down = context.is_shutting_down.subscribe();
+    let mut self_report = channels.reporter.subscribe();
     loop {
         publish(&tls_identity, to_tls_identity(&identity.borrow_and_update()));
-        let is_shutting_down = *shutting_down.borrow_and_update();
+        let is_docker_stopped = self_report.borrow().is_docker_stopped;
         let current = desired.borrow_and_update().clone();
         let next = DesiredNetworkState {
             assignments: current.assignments.clone(),
@@ -68,7 +68,7 @@ pub async fn run(context: AgentContext, channels: Channels, feeds: Feeds, is_new
             ended_tasks: Arc::new(ended_task_hashes(
                 &current.assignments,
                 &statuses.borrow_and_update(),
-                is_shutting_down,
+                is_docker_stopped,
             )),
         };
         feed.send_if_modified(|previous| {
@@ -99,7 +99,7 @@ pub async fn run(context: AgentContext, channels: Channels, feeds: Feeds, is_new
             Ok(()) = identity.changed() => {}
             Ok(()) = desired.changed() => {}
             Ok(()) = statuses.changed() => {}
-            Ok(()) = shutting_down.changed() => {}
+            _ = self_report.wait_for(|new| new.is_docker_stopped != is_docker_stopped) => {}
             () = sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
         }
     }

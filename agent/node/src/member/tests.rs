@@ -40,7 +40,6 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         flow_history: true,
         floating_ip_hook: None,
         newest_level: 1,
-        is_shutting_down: watch::Sender::default(),
         settings: Arc::default(),
         clock: Clock::default(),
         ui: watch::Sender::default(),

@@ -27,7 +27,20 @@ impl Reconciler {
             let query = self.worker.engine.negotiate();
             self.supervisor.during(&mut self.observed, query).await?;
         }
-        self.list_containers().await
+        self.list_containers().await?;
+        // dockerd closes its socket when it begins to stop. If it keeps responding, the announcement was stale.
+        let is_stopped = self
+            .worker
+            .channels
+            .reporter
+            .subscribe()
+            .borrow()
+            .is_docker_stopped;
+        self.lists_since_docker_stop += u32::from(is_stopped);
+        if self.lists_since_docker_stop > 2 {
+            self.report_engine_response();
+        }
+        Ok(())
     }
 
     pub(super) async fn list_containers(&mut self) -> Result<(), EngineError> {

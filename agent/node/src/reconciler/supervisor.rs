@@ -15,13 +15,11 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::worker::Worker;
-use crate::core::engine_outage::{Outage, REPLACE_AFTER, RESTART_GRACE, reports, to_stop};
+use crate::core::engine_outage::{Outage, RESTART_GRACE, reports, to_stop};
 use crate::core::plan::Observed;
-use crate::core::self_report::Component;
 use crate::io::container_process::{self, Process};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const NO_RESPONSE: &str = "the Docker Engine of this node does not respond: see systemctl status docker";
 
 pub struct Supervisor {
     worker: Arc<Worker>,
@@ -157,16 +155,19 @@ impl Supervisor {
             return;
         }
         let ended = self.missed_exits.iter();
+        let task_ids = observed.containers.values().map(|container| &container.task_id);
         let outage = Outage {
+            stopped: task_ids
+                .filter(|id| self.worker.has_docker_stop(id))
+                .cloned()
+                .collect(),
             duration: self.lost_at.map(|at| at.elapsed()),
             has_listed: self.has_listed,
             ended: ended.map(|(id, since)| (id.clone(), since.elapsed())).collect(),
         };
-        if outage.duration > Some(RESTART_GRACE) {
-            self.worker.channels.reporter.update(|self_report| {
-                self_report.set_problems(Component::Engine, [NO_RESPONSE.to_string()]);
-                self_report.lacks_engine = outage.duration >= Some(REPLACE_AFTER);
-            });
+        if let Some(duration) = outage.duration.filter(|duration| *duration > RESTART_GRACE) {
+            let reporter = &self.worker.channels.reporter;
+            reporter.update(|self_report| self_report.record_engine_outage(duration));
         }
         let desired = self.worker.channels.desired.borrow().clone();
         for container in to_stop(&desired, observed, &outage) {

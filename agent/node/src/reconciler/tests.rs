@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::*;
+use crate::core::self_report::{Component, SelfReport};
 use crate::state::MemberChannels;
 use fake_engine::{Fault, ScriptedEngine};
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::blocking::in_place;
 use skep_docker::engine::shared_pulls::Pulls;
 use skep_docker::engine::{Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
@@ -80,6 +81,11 @@ impl Worker {
     /// This node's network, once it is up.
     pub fn network(&self) -> Option<Arc<Network>> {
         self.channels.network.borrow().clone()
+    }
+
+    /// Whether the task still ran when Docker was stopped.
+    pub fn has_docker_stop(&self, task_id: &TaskId) -> bool {
+        in_place(|| self.files.has_docker_stop(task_id))
     }
 
     pub async fn perform(&self, action: Action, desired: &DesiredState) -> Outcome {

@@ -1,5 +1,5 @@
 //! Lists this node's tasks that other nodes must stop using at once, without waiting for a manager. These are
-//! the tasks that have ended or failed their health check. When the host shuts down, all tasks are listed.
+//! the tasks that have ended or failed their health check. When Docker is stopped, all tasks are listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +12,18 @@ pub fn task_hash(task_id: &str) -> u64 {
     hash64(task_id)
 }
 
-/// Returns the hashes of this node's ended or unhealthy tasks, or of all its tasks if `is_shutting_down`. A
+/// Returns the hashes of this node's ended or unhealthy tasks, or of all its tasks if `is_docker_stopped`. A
 /// task is listed until the managers remove it from the assignments. That includes a task that the managers
 /// already want stopped, because other nodes keep sending it the packets of its open connections.
 pub fn ended_task_hashes(
     assignments: &Assignments,
     statuses: &BTreeMap<TaskId, TaskStatus>,
-    is_shutting_down: bool,
+    is_docker_stopped: bool,
 ) -> BTreeSet<u64> {
     let running = TaskState::Running;
     let ended = assignments.tasks.values().filter(|task| {
         let status = statuses.get(&task.id);
-        is_shutting_down || status.is_some_and(|status| status.state > running || status.unhealthy)
+        is_docker_stopped || status.is_some_and(|status| status.state > running || status.unhealthy)
     });
     ended.map(|task| task_hash(&task.id)).collect()
 }

@@ -234,3 +234,42 @@ async fn a_slow_list_does_not_fail_a_task_that_has_completed() {
     node.engine.script().held.clear();
     node.reaches(ID, Complete, SHORT_TIMEOUT).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_stops_with_docker_ends_only_with_its_process() {
+    let (node, mut process) = start_with("true").await;
+    node.set_desired_state(ID, Complete);
+    node.setup().files.record_docker_stop(&ID.into()).unwrap();
+    node.channels.reporter().update(SelfReport::record_docker_stop);
+    node.engine.script().is_down = true;
+    node.engine.script().followers.clear();
+    sleep(SHORT_TIMEOUT).await;
+    assert_eq!(current(&node).state(), Running);
+    process.kill();
+    node.reaches(ID, Shutdown, SHORT_TIMEOUT).await;
+    node.engine.script().is_down = false;
+    sleep(RELIST_INTERVAL).await;
+    assert_eq!(*node.channels.self_report.borrow(), SelfReport::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_task_that_stops_with_docker_loses_its_result() {
+    let node = Node::start(&[("stopped", None), ("done", None)]);
+    node.setup().files.record_docker_stop(&"stopped".into()).unwrap();
+    node.engine.script().exits_with_zero = true;
+    for (id, state) in [("stopped", Shutdown), ("done", Complete)] {
+        node.engine.script().set(id, "exited", "die");
+        node.reaches(id, state, SHORT_TIMEOUT).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_serves_again_if_an_announced_stop_does_not_come() {
+    let node = Node::start(&[]);
+    sleep(SETTLE_TIME).await;
+    node.channels.reporter().update(SelfReport::record_docker_stop);
+    sleep(RELIST_INTERVAL).await;
+    assert!(node.channels.self_report.borrow().is_docker_stopped);
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    assert_eq!(*node.channels.self_report.borrow(), SelfReport::default());
+}

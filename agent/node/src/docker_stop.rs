@@ -1,0 +1,192 @@
+//! `skep shutdown`: ends all containers when Docker is stopped, by its administrator or with the host. It is the
+//! `ExecStop` of `docker.service`, and does nothing when Docker restarts.
+//!
+//! Skep turns on `live-restore`, with which containers would keep writing while Docker's data is copied or
+//! moved. So the option is turned off for this stop, and Docker stops the containers itself. That saves their
+//! last log lines and removes their mounts. If Docker fails to do so, this command signals the processes.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use futures_util::future::join_all;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::signal::Signal;
+use sd_notify::NotifyState;
+use serde::de::IgnoredAny;
+use skep_docker::engine::Engine;
+use skep_docker::socket::takeover::{self, DAEMON_JSON, reload};
+use skep_docker::socket::{live_restore, restart_lock};
+use skep_docker::task_files::TaskFiles;
+use skep_host::docker_socket::{engine_socket, is_taken};
+use skep_host::io::systemd;
+use skep_host::options::Options;
+use skep_host::say_error;
+use skep_manager::Identity;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::io::container_process::Process;
+use crate::io::running_containers::{self, KILL_TIMEOUT, RunningContainer};
+
+const UNIT: &str = "docker.service";
+/// How long the stop waits for other nodes to stop sending new connections to this node's tasks. They learn
+/// of the stop from the next probe.
+const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long dockerd may take to exit, in addition to the grace periods. Its own `shutdown-timeout` is 15 s.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A copy of Docker's settings without `live-restore`.
+const TEMP_SETTINGS: &str = "/run/skep-daemon.json";
+
+/// Returns when no container runs, unless they are meant to outlast this stop.
+///
+/// # Errors
+/// systemd cannot be queried, or a container may still run.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    // A damaged certificate counts as a membership too.
+    let is_member = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
+    if !(is_member || is_taken()) || !systemd::has_stop_job(UNIT).await? || restart_lock::is_held()? {
+        return Ok(());
+    }
+    // Otherwise the agent's next request would start Docker again. A start of Docker starts its socket too.
+    let stop_socket = [
+        "stop",
+        "--no-block",
+        "--job-mode=ignore-requirements",
+        "docker.socket",
+    ];
+    succeeded("stop Docker's socket", systemd::systemctl(&stop_socket).await);
+    let engine = Engine::new(engine_socket(options.docker_socket.as_deref()));
+    let info = succeeded("query Docker", engine.info().await);
+    let has_live_restore = info.as_ref().is_none_or(|info| info.live_restore);
+    let keeps_containers =
+        has_live_restore && !takeover::owns_live_restore() && !systemd::is_stopping().await?;
+    if keeps_containers || info.as_ref().is_some_and(|info| info.swarm_active) {
+        return Ok(());
+    }
+    let _extension = AbortOnDropHandle::new(tokio::spawn(extend_timeout()));
+    if is_member {
+        succeeded("notify the other nodes", notify_agent().await);
+    }
+    let docker_stops_containers = !has_live_restore
+        || info.is_some()
+            && succeeded("turn live-restore off", suspend_live_restore(&engine).await).is_some();
+    let stop = Stop {
+        data_root: match info {
+            Some(info) => info.data_root,
+            None => takeover::data_root().await,
+        },
+        files: is_member.then(|| TaskFiles::new(&options.state_dir, &options.run_dir)),
+    };
+    stop.run(docker_stops_containers).await
+}
+
+struct Stop {
+    data_root: PathBuf,
+    /// `None` outside a swarm.
+    files: Option<TaskFiles>,
+}
+
+impl Stop {
+    async fn run(&self, docker_stops_containers: bool) -> anyhow::Result<()> {
+        let mut limit = EXIT_TIMEOUT;
+        if docker_stops_containers {
+            let running = self.record_running()?;
+            limit += running
+                .iter()
+                .map(|one| one.grace_period)
+                .max()
+                .unwrap_or_default();
+        }
+        // dockerd must end first, because it would start the containers that have a restart policy again.
+        succeeded("end dockerd", end_dockerd(limit).await);
+        let left = self.record_running()?;
+        join_all(left.iter().map(RunningContainer::stop))
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    /// Returns the running containers, and records that their tasks do not end by themselves.
+    fn record_running(&self) -> anyhow::Result<Vec<RunningContainer>> {
+        let running = running_containers::list(&self.data_root)?;
+        if let Some(files) = &self.files {
+            for task_id in running.iter().filter_map(|one| one.task_id.as_ref()) {
+                succeeded("record a task", files.record_docker_stop(task_id));
+            }
+        }
+        Ok(running)
+    }
+}
+
+/// Prints the error of a step after which the stop must go on.
+fn succeeded<T>(step: &str, result: Result<T, impl Into<anyhow::Error>>) -> Option<T> {
+    result
+        .map_err(|error| say_error!("cannot {step}: {:#}", error.into()))
+        .ok()
+}
+
+/// Keeps systemd from ending this command during a long grace period. Each wait has its own limit.
+async fn extend_timeout() {
+    let state = [NotifyState::ExtendTimeoutUsec(60_000_000)];
+    while succeeded("extend the timeout", sd_notify::notify(&state)).is_some() {
+        sleep(Duration::from_secs(10)).await;
+    }
+}
+
+async fn notify_agent() -> anyhow::Result<()> {
+    timeout(
+        AGENT_TIMEOUT,
+        skep_client::post_empty::<IgnoredAny>("/skep/shutdown"),
+    )
+    .await??;
+    sleep(PROPAGATION_DELAY).await;
+    Ok(())
+}
+
+async fn end_dockerd(limit: Duration) -> anyhow::Result<()> {
+    let pid = systemd::property(UNIT, "MainPID").await?.parse()?;
+    let Some(dockerd) = Process::find(UNIT, pid)? else {
+        return Ok(());
+    };
+    dockerd.signal(Signal::SIGTERM)?;
+    if !dockerd.ends_within(limit).await {
+        dockerd.signal(Signal::SIGKILL)?;
+        ensure!(
+            dockerd.ends_within(KILL_TIMEOUT).await,
+            "it still runs after SIGKILL"
+        );
+    }
+    Ok(())
+}
+
+async fn suspend_live_restore(engine: &Engine) -> anyhow::Result<()> {
+    // Without containerd, Docker cannot send stop signals, and would only kill the containers.
+    let has_own_containerd = !takeover::dockerd_command().await?.contains("--containerd");
+    ensure!(
+        has_own_containerd || systemd::is_active("containerd.service").await?,
+        "containerd does not run"
+    );
+    // Turn `live-restore` off by mounting a modified copy over `daemon.json` while Docker reloads it. The
+    // real file stays unchanged, because the option must be on again at the next start.
+    let settings = live_restore::render_disabled(Path::new(DAEMON_JSON))?;
+    let file = File::options()
+        .create(true)
+        .write(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(TEMP_SETTINGS);
+    file.and_then(|mut file| file.write_all(settings.as_bytes()))
+        .with_context(|| format!("write {TEMP_SETTINGS}"))?;
+    let none = None::<&str>;
+    mount(Some(TEMP_SETTINGS), DAEMON_JSON, none, MsFlags::MS_BIND, none)
+        .with_context(|| format!("mount over {DAEMON_JSON}"))?;
+    let reloaded = reload(engine, false).await;
+    umount2(DAEMON_JSON, MntFlags::MNT_DETACH).with_context(|| format!("unmount {DAEMON_JSON}"))?;
+    fs::remove_file(TEMP_SETTINGS).with_context(|| format!("remove {TEMP_SETTINGS}"))?;
+    reloaded
+}
