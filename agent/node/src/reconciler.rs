@@ -240,6 +240,7 @@ impl Reconciler {
         loop {
             let plan = self.step();
             self.report_paused();
+            self.report_old_data_root();
             if self.worker.network().is_some() {
                 nat_removal.sync(&self.observed.containers, &self.desired.borrow());
             }

@@ -1,5 +1,7 @@
 //! The state of a task's container, as the Docker Engine reports it.
 
+use std::path::PathBuf;
+
 use skep_model::volume_writer::Writer;
 use skep_model::{Nanos, TaskId};
 
@@ -47,4 +49,7 @@ pub struct Container {
     pub stop_signal: String,
     /// What the container writes to. `None` if it has no writable volume or bind mount.
     pub writer: Option<Writer>,
+    /// Docker's data root when the container started. `None` if that is unknown, or if the container writes to
+    /// no local volume.
+    pub data_root: Option<PathBuf>,
 }

@@ -2,6 +2,7 @@
 //! container list.
 
 use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 
 use bollard::models::{
     ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,
@@ -20,6 +21,7 @@ const MAX_OUTPUT_CHARS: usize = 200;
 /// Reads a container's state from an inspect response. Returns `None` if the container does not belong to a
 /// task.
 pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
+    let data_root = data_root(&response);
     let config = response.config?;
     let check = config.healthcheck.unwrap_or_default();
     let retries = check
@@ -80,7 +82,18 @@ pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
         dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
         stop_signal: config.stop_signal.unwrap_or_default(),
         writer,
+        data_root: data_root.filter(|_| !labels.contains_key(label::NON_LOCAL_DATA)),
     })
+}
+
+/// See [`Container::data_root`]. The Engine stores the path `ROOT/containers/ID/hostname` at each start.
+fn data_root(response: &ContainerInspectResponse) -> Option<PathBuf> {
+    let mut mounts = response.mounts.iter().flatten();
+    mounts.find(|mount| mount.driver.as_deref() == Some("local") && mount.rw != Some(false))?;
+    let path = Path::new(response.hostname_path.as_ref()?);
+    // If the container mounts its own `/etc/hostname`, the path is the source of that mount.
+    let is_default = path.ends_with(format!("containers/{}/hostname", response.id.as_ref()?));
+    path.ancestors().nth(3).filter(|_| is_default).map(PathBuf::from)
 }
 
 fn writer(
@@ -179,6 +192,7 @@ pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
         is_data_non_local: labels.contains_key(label::NON_LOCAL_DATA),
         dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
         stop_signal: String::new(),
+        data_root: None,
         writer,
     })
 }

@@ -5,6 +5,8 @@
 //! starting container holds that lock while it waits for a volume's server. So the inspection hangs if that
 //! server does not respond.
 
+use std::path::Path;
+
 use skep_docker::core::container::{Container, Phase};
 
 /// Whether the container must be inspected. That is the case if its cached state is missing or incomplete, or
@@ -23,6 +25,20 @@ pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
     }
 }
 
+/// Describes the running containers whose volumes are not in Docker's `current` data root.
+pub fn old_data_root<'a>(containers: impl Iterator<Item = &'a Container>, current: &Path) -> Option<String> {
+    let running = containers.filter(|one| matches!(one.phase, Phase::Running { .. }));
+    let writers =
+        running.filter_map(|one| Some((one.writer.as_ref()?.slot.as_str(), one.data_root.as_ref()?)));
+    let (names, roots): (Vec<_>, Vec<_>) = writers.filter(|(_, root)| *root != current).unzip();
+    Some(format!(
+        "Docker's data root has changed from {} to {}. These tasks still write to their old volumes, and their replacements would lose those writes: {}",
+        roots.first()?.display(),
+        current.display(),
+        names.join(", ")
+    ))
+}
+
 /// Returns the state to assume for a container that is listed but cannot be inspected.
 pub fn without_inspection(cached: Option<&Container>, row: Container) -> Container {
     let Some(cached) = cached else { return row };
@@ -32,6 +48,7 @@ pub fn without_inspection(cached: Option<&Container>, row: Container) -> Contain
         (Phase::Running { .. }, Phase::Running { .. }) => Container {
             phase: cached.phase.clone(),
             stop_signal: cached.stop_signal.clone(),
+            data_root: cached.data_root.clone(),
             start_period: cached.start_period,
             health_output: cached.health_output.clone(),
             ..row
@@ -64,6 +81,7 @@ mod tests {
             start_period: 0,
             is_data_non_local: false,
             stop_signal: String::new(),
+            data_root: None,
             writer: None,
             dynamic_ports: Vec::new(),
         }

@@ -46,6 +46,8 @@ pub enum Component {
     Anycast,
     /// Docker's firewall rules are gone.
     DockerRules,
+    /// Tasks write to volumes in a directory that is no longer Docker's data root.
+    DataRoot,
 }
 
 impl Component {
@@ -76,6 +78,13 @@ impl Component {
                 ),
             )),
             Component::DockerRules => Some((docker_rules::ID, docker_rules::advice())),
+            Component::DataRoot => Some((
+                "docker-data-root",
+                Advice::new(
+                    "update no service yet. Stop Docker, copy the volumes of these tasks to the new directory again, and start Docker",
+                    "systemctl stop docker",
+                ),
+            )),
             _ => None,
         }
     }

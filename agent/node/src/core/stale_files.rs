@@ -74,6 +74,7 @@ mod tests {
             start_period: 0,
             is_data_non_local: false,
             stop_signal: String::new(),
+            data_root: None,
             writer: None,
             dynamic_ports: Vec::new(),
         });

@@ -129,6 +129,7 @@ pub fn load(files: &TaskFiles) -> Result<Vec<(Container, Process)>, FileError> {
             dynamic_ports: Vec::new(),
             stop_signal: record.stop_signal,
             writer: None,
+            data_root: None,
         };
         Some((container, process))
     };

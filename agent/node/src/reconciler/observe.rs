@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 use super::Reconciler;
 use super::events::{self, Event};
 use super::inspections::Inspection;
-use crate::core::container_list::{needs_inspection, without_inspection};
+use crate::core::container_list::{needs_inspection, old_data_root, without_inspection};
+use crate::core::self_report::Component;
 
 impl Reconciler {
     pub(super) async fn relist(&mut self) -> Result<(), EngineError> {
@@ -78,6 +79,16 @@ impl Reconciler {
         let ids: Vec<String> = ids.take(NodeDescription::MAX_PAUSED_TASKS).collect();
         let reporter = &self.worker.channels.reporter;
         reporter.update(|self_report| self_report.paused_tasks = ids);
+    }
+
+    /// Reports the tasks that have kept running while Docker restarted with another data root.
+    pub(super) fn report_old_data_root(&self) {
+        let current = self.worker.engine.data_root();
+        let problem = current.and_then(|root| old_data_root(self.observed.containers.values(), &root));
+        self.worker
+            .channels
+            .reporter
+            .set_problem(Component::DataRoot, problem);
     }
 
     /// Handles one event and all events queued behind it.

@@ -12,7 +12,8 @@ const MAX_SUGGESTIONS: usize = 10;
 /// The ids of all findings, as `docs/reference/troubleshooting.md` lists them.
 const CHECKS: &str = "\
     agent alerts backup bpffs certificate cgroup2 clock commands conntrack container-name cron \
-    damaged-file dashboard disk disk-full disk-speed docker docker-live-restore docker-memory docker-rules \
+    damaged-file dashboard disk disk-full disk-speed docker docker-data-root \
+    docker-live-restore docker-memory docker-rules \
     docker-socket docker-storage docker-swarm docker-tcp docker-user docker-version dsr feature-level \
     firewall-dns firewall-forward firewall-mesh firewall-ports firewall-unreadable floating-ip flow-table \
     gateway-certificate gateway-route gwbridge-filtered iptables-variants ipv4-only kernel label leader \
