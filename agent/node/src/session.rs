@@ -9,7 +9,7 @@ use std::time::Duration;
 use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
 use skep_manager::{
-    Credentials, Manager, NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle,
+    Credentials, Manager, NodeMessage, NodeStatus, Removal, SessionConfig, SessionEvent, SessionHandle,
 };
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::{AssignmentChanges, AssignmentsKind, Managers, NodeDescription};
@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
+use crate::core::isolation;
 use crate::core::spare_assignments::SpareAssignments;
 use crate::core::task_reports::SentStatuses;
 use crate::io::seen_raft_index::SeenIndexFile;
@@ -206,7 +207,13 @@ impl Session {
             }
             SessionEvent::Log(request) => self.logs.send(request),
             SessionEvent::Tunnel(request) => self.tunnels.open(request),
-            SessionEvent::Disconnected { reason, is_removed } => self.handle_disconnect(reason, is_removed),
+            SessionEvent::Disconnected { reason, removal } => {
+                self.handle_disconnect(reason, removal.is_some());
+                if removal == Some(Removal::Recorded) {
+                    let desired = isolation::with_tasks_stopped(&self.channels.desired.borrow());
+                    self.apply_assignments(desired, None).await;
+                }
+            }
         }
         Ok(())
     }

@@ -51,6 +51,7 @@ pub use rpc::client::ping::{PingError, ping_manager};
 pub use rpc::client::{
     ClientError, NodeClient, NodeMessage, SessionConfig, SessionEvent, SessionHandle, start_session,
 };
+pub use rpc::denial::Removal;
 pub use rpc::wire::{LogChunk, LogRequest, TunnelRequest};
 pub use rpc::wire::{NodeStatus, Reachability};
 

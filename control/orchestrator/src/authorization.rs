@@ -38,6 +38,11 @@ pub enum Access {
 pub enum Denied {
     #[error("the node was removed from the swarm: `docker swarm leave --force` there, then join again")]
     Removed,
+    /// The state has neither the node nor a record of its removal.
+    #[error(
+        "the node was removed from the swarm, or the swarm was restored without it: `docker swarm leave --force` there, then join again"
+    )]
+    Unknown,
     #[error("the node left the swarm: it can join again")]
     Left,
     #[error("this manager does not know the node yet")]
@@ -126,10 +131,14 @@ impl View<'_> {
     pub fn admit(&self, claims: &CertClaims, access: Access) -> Result<(), Denied> {
         let is_newer_than_state = claims.subject.since > log_position(self.state);
         let node = self.state.nodes.get(&claims.subject.node_id);
-        let node = node.ok_or(if is_newer_than_state {
-            Denied::NotYetKnown
-        } else {
-            Denied::Removed
+        let node = node.ok_or_else(|| {
+            if is_newer_than_state {
+                Denied::NotYetKnown
+            } else if self.state.removed_nodes.contains(&claims.subject.node_id) {
+                Denied::Removed
+            } else {
+                Denied::Unknown
+            }
         });
         match access {
             Access::Anyone => Ok(()),
@@ -182,7 +191,7 @@ impl View<'_> {
     fn check_certificate(&self, node: &Node, claims: &CertClaims) -> Result<(), Denied> {
         let is_latest = claims.key == node.key || claims.key == node.previous_key;
         if !is_latest && self.is_from_replaced_host(node, &claims.subject) {
-            return Err(Denied::Removed);
+            return Err(Denied::Unknown);
         }
         if is_latest || claims.subject.since > log_position(self.state) || claims.not_after >= self.now {
             Ok(())

@@ -90,6 +90,7 @@ pub fn evaluate(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         volume_names: _,
         // Bookkeeping.
         index: _,
+        removed_nodes: _,
         last_node_index: _,
         last_raft_id: _,
         last_vni: _,

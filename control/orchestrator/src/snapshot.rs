@@ -55,6 +55,8 @@ struct Snapshot {
     configs: Vec<SecretOrConfig>,
     #[prost(message, repeated, tag = "17")]
     responses: Vec<ProposerRecord>,
+    #[prost(message, repeated, tag = "23")]
+    removed_nodes: Vec<NodeId>,
     #[prost(message, repeated, tag = "26")]
     deny_list: Vec<DenyShard>,
     #[prost(message, repeated, tag = "30")]
@@ -136,6 +138,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         secrets: records(&state.secrets),
         configs: records(&state.configs),
         responses: state.responses.records(),
+        removed_nodes: state.removed_nodes.to_vec(),
         deny_list: records(&state.deny_list),
         volume_moves: records(&state.volume_moves),
         volumes: records(&state.volumes),
@@ -190,6 +193,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         configs: by_id(snapshot.configs, |c| &c.id),
         subnet_cache: SubnetCache::default(),
         responses: snapshot.responses.into_iter().collect(),
+        removed_nodes: Arc::new(snapshot.removed_nodes),
         deny_list: by_id(snapshot.deny_list, |shard| &shard.id),
         volume_moves: by_id(snapshot.volume_moves, |volume_move| &volume_move.id),
         volumes: by_id(snapshot.volumes, |volume| &volume.id),

@@ -25,6 +25,8 @@ pub struct ClusterState {
     /// The record of the swarm itself. `None` until the swarm has been initialized.
     pub cluster: Option<Arc<Cluster>>,
     pub nodes: Records<Node, NodeId>,
+    /// The nodes that were last removed without having left, oldest first. They may still run tasks.
+    pub removed_nodes: Arc<Vec<NodeId>>,
     pub services: Table<Service, ServiceId>,
     pub tasks: Table<Task, TaskId>,
     pub networks: Table<Network, NetworkId>,

@@ -1,8 +1,12 @@
-//! Chooses what a node tells its user when it has no session with a manager. Without a session, it cannot
+//! Chooses what a node does and says when it has no session with a manager. Without a session, it cannot
 //! know which other nodes are up, or whether it still belongs to the swarm.
 
+use std::sync::Arc;
+
+use skep_model::TaskState;
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
+use skep_model::desired_state::DesiredState;
 
 /// The findings that blame a firewall for the silence of another node.
 const CLOSED_PORTS: [&str; 4] = ["peer-probes", "peer-vxlan", "peer-wireguard", "peer-manager"];
@@ -17,6 +21,18 @@ pub fn removal(session_error: &str) -> Finding {
         "docker swarm leave --force",
     );
     Finding::error("removed", text, advice)
+}
+
+/// Returns the assignments of a node after `docker node rm`. Its tasks stop at once, because their replacements
+/// may already write to the same data. Their containers and volumes stay.
+pub fn with_tasks_stopped(desired: &DesiredState) -> DesiredState {
+    let mut desired = desired.clone();
+    for task in Arc::make_mut(&mut desired.assignments).tasks.values_mut() {
+        task.desired_state = task.desired_state.max(TaskState::Shutdown.into());
+        task.released = true;
+        (task.drain, task.transfer_drain) = (0, 0);
+    }
+    desired
 }
 
 /// Drops the advice to open ports. For a node that reaches nobody, the others are more likely to be off.

@@ -129,7 +129,7 @@ impl Client {
         let reason = "gone".to_string();
         self.send_event(SessionEvent::Disconnected {
             reason,
-            is_removed: false,
+            removal: None,
         })
         .await;
     }
@@ -393,4 +393,17 @@ fn node_with_hung_disk_applies_assignments_and_reports_problem() {
         };
         assert!(hello.is_unschedulable && hello.message.contains("does not respond"));
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_recorded_removal_stops_the_tasks() {
+    let (node, client) = Node::with_task().await;
+    for removal in [None, Some(Removal::Presumed), Some(Removal::Recorded)] {
+        let reason = "refused".to_string();
+        client
+            .send_event(SessionEvent::Disconnected { reason, removal })
+            .await;
+        let stops = node.channels.desired.borrow().assignments.tasks["t1"].should_stop();
+        assert_eq!(stops, removal == Some(Removal::Recorded));
+    }
 }

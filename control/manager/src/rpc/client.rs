@@ -20,7 +20,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::channel::{ANY_MANAGER, Credentials, Dialer, SESSION_TIMEOUT, Trust, describe_status};
 use super::connection_gate::LastRead;
-use super::denial;
+use super::denial::{self, Removal};
 use super::secret_contents::ContentCache;
 use super::wire::dispatcher_client::DispatcherClient;
 use super::wire::{
@@ -79,8 +79,8 @@ pub enum SessionEvent {
     /// state of all tasks again after the next `Connected`.
     Disconnected {
         reason: String,
-        /// Whether a manager has refused the session because this node was removed from the swarm.
-        is_removed: bool,
+        /// Set if a manager has refused the session because this node is not in the swarm.
+        removal: Option<Removal>,
     },
 }
 
@@ -157,7 +157,7 @@ enum RoundOutcome {
     /// No manager accepted a session. `reason` lists each manager's reason.
     Refused {
         reason: String,
-        is_removed: bool,
+        removal: Option<Removal>,
     },
 }
 
@@ -187,9 +187,9 @@ impl SessionClient {
                     last_reason.clear();
                 }
                 Ok(RoundOutcome::Refused { reason, .. }) if reason == last_reason => {}
-                Ok(RoundOutcome::Refused { reason, is_removed }) => {
+                Ok(RoundOutcome::Refused { reason, removal }) => {
                     last_reason.clone_from(&reason);
-                    let event = SessionEvent::Disconnected { reason, is_removed };
+                    let event = SessionEvent::Disconnected { reason, removal };
                     if self.emit(event).await.is_err() {
                         return;
                     }
@@ -218,7 +218,7 @@ impl SessionClient {
         // The reason why each manager failed. The map is sorted by address, so that the same reasons always
         // produce the same message.
         let mut reasons = BTreeMap::<String, String>::new();
-        let mut is_removed = false;
+        let mut removal = None;
         // For each leader, the manager that has redirected this node to it.
         let mut named_by = BTreeMap::<String, String>::new();
         while let Some(address) = candidates.pop_front() {
@@ -244,9 +244,8 @@ impl SessionClient {
                     self.emit(SessionEvent::Connected { manager }).await?;
                     let reason = self.serve_until_replaced(&address, *session).await?;
                     self.disconnected_at = Instant::now();
-                    let is_removed = false;
-                    self.emit(SessionEvent::Disconnected { reason, is_removed })
-                        .await?;
+                    let removal = None;
+                    self.emit(SessionEvent::Disconnected { reason, removal }).await?;
                     return Ok(RoundOutcome::Served);
                 }
                 Ok(OpenOutcome::Redirect(leader)) if !leader.is_empty() && redirects < MAX_REDIRECTS => {
@@ -258,7 +257,7 @@ impl SessionClient {
                     reasons.insert(address, "it knows no leader".to_string());
                 }
                 Err(status) => {
-                    is_removed |= denial::is_removal(&status);
+                    removal = removal.max(denial::removal(&status));
                     reasons.insert(address, describe_status(&status));
                 }
             }
@@ -273,7 +272,7 @@ impl SessionClient {
             .into_iter()
             .map(|(address, reason)| format!("{address}: {reason}"));
         let reason = reasons.collect::<Vec<_>>().join("; ");
-        Ok(RoundOutcome::Refused { reason, is_removed })
+        Ok(RoundOutcome::Refused { reason, removal })
     }
 
     async fn emit(&self, event: SessionEvent) -> Result<(), HandleDropped> {

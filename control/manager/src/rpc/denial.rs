@@ -5,17 +5,33 @@ use skep_orchestrator::authorization::Denied;
 use tonic::{Code, Status};
 
 const REMOVED: &[u8] = b"removed";
+const UNKNOWN: &[u8] = b"unknown";
 
-pub fn to_status(denied: Denied) -> Status {
-    match denied {
-        Denied::Removed => Status::with_details(Code::PermissionDenied, denied.to_string(), REMOVED.into()),
-        _ => Status::permission_denied(denied.to_string()),
-    }
+/// Why a manager does not count a node as part of the swarm. The greater value is the more certain one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Removal {
+    /// The swarm does not know the node. It may have been restored from a backup that is older than the node.
+    Presumed,
+    /// The swarm has a record of `docker node rm`, and has replaced the node's tasks.
+    Recorded,
 }
 
-/// Whether the manager says that the caller was removed from the swarm.
-pub fn is_removal(status: &Status) -> bool {
-    status.code() == Code::PermissionDenied && status.details() == REMOVED
+pub fn to_status(denied: Denied) -> Status {
+    let details = match denied {
+        Denied::Removed => REMOVED,
+        Denied::Unknown => UNKNOWN,
+        _ => &[],
+    };
+    Status::with_details(Code::PermissionDenied, denied.to_string(), details.into())
+}
+
+/// Returns `None` unless the manager says that the caller is not in the swarm.
+pub fn removal(status: &Status) -> Option<Removal> {
+    match (status.code(), status.details()) {
+        (Code::PermissionDenied, REMOVED) => Some(Removal::Recorded),
+        (Code::PermissionDenied, UNKNOWN) => Some(Removal::Presumed),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -24,10 +40,12 @@ mod tests {
 
     #[test]
     fn only_the_code_marks_a_removal() {
-        assert!(is_removal(&to_status(Denied::Removed)));
-        assert!(!is_removal(&to_status(Denied::NotYetKnown)));
-        assert!(!is_removal(&Status::permission_denied(
-            Denied::Removed.to_string()
-        )));
+        assert_eq!(removal(&to_status(Denied::Removed)), Some(Removal::Recorded));
+        assert_eq!(removal(&to_status(Denied::Unknown)), Some(Removal::Presumed));
+        assert_eq!(removal(&to_status(Denied::NotYetKnown)), None);
+        assert_eq!(
+            removal(&Status::permission_denied(Denied::Removed.to_string())),
+            None
+        );
     }
 }

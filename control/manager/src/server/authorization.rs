@@ -150,7 +150,7 @@ impl Authorizer {
     /// Checks that the certificate's subject currently has `access`.
     pub(super) fn admit(&self, claims: &CertClaims, access: Access) -> Result<(), Denied> {
         if !self.belongs_to_swarm(claims) {
-            return Err(Denied::Removed);
+            return Err(Denied::Unknown);
         }
         self.with_view(claims, |view| view.admit(claims, access))
     }

@@ -17,6 +17,9 @@ use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
 use crate::volume::replication::failover;
 use crate::{feature_level, unmigrated_nodes};
 
+/// The limit of [`ClusterState::removed_nodes`].
+const MAX_REMOVED_NODES: usize = 1000;
+
 /// Refuses a joining node if its data path address is IPv4 and those of all existing nodes are IPv6, or vice
 /// versa. The new node could not reach any other node.
 fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
@@ -290,6 +293,11 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
     }
     let node = node.clone();
     state.nodes.remove(&c.id);
+    if !node.has_left {
+        let removed = Arc::make_mut(&mut state.removed_nodes);
+        removed.push(c.id.clone());
+        removed.drain(..removed.len().saturating_sub(MAX_REMOVED_NODES));
+    }
     node_claims::settle(state, at, &c.id, Some(&*node));
     volume_records::reports::on_node_removed(state, at, &node);
     if node.had_session {

@@ -69,9 +69,9 @@ fn manager_access_requires_matching_raft_id() {
     assert_eq!(as_member(names("n", 4, (2, 50), NOW)), Ok(()));
     assert_eq!(as_member(names("n", 3, (2, 50), NOW)), Err(Denied::NotManager));
     assert_eq!(as_member(names("n", 0, (2, 50), NOW)), Err(Denied::NotManager));
-    assert_eq!(as_member(names("gone", 4, (2, 50), NOW)), Err(Denied::Removed));
+    assert_eq!(as_member(names("gone", 4, (2, 50), NOW)), Err(Denied::Unknown));
     // A certificate from an earlier generation is older than the state, even if its index is higher.
-    assert_eq!(as_member(names("gone", 4, (1, 900), NOW)), Err(Denied::Removed));
+    assert_eq!(as_member(names("gone", 4, (1, 900), NOW)), Err(Denied::Unknown));
 }
 
 #[test]

@@ -309,11 +309,11 @@ async fn removed_node_loses_session_and_cannot_reconnect() {
     );
     node.remove(&worker.node_id).await;
     while !matches!(next(&mut handle).await, SessionEvent::Disconnected { .. }) {}
-    let SessionEvent::Disconnected { reason, is_removed } = next(&mut handle).await else {
+    let SessionEvent::Disconnected { reason, removal } = next(&mut handle).await else {
         panic!("it has another session");
     };
     assert!(
-        is_removed && reason.contains("removed from the swarm"),
+        removal == Some(crate::Removal::Recorded) && reason.contains("removed from the swarm"),
         "{reason}"
     );
     stop_all([node]).await;
