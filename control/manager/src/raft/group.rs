@@ -72,6 +72,8 @@ pub struct Group {
     leader_without_quorum: Mutex<Option<Vote>>,
     /// The Raft id of the leader, if this member's probes of it fail (`step_down.rs`).
     pub(super) unreachable_leader: Mutex<Option<u64>>,
+    /// The Raft id of the leader and the time, if the last relay of a node to the leader failed to connect.
+    pub(super) failed_relay: Mutex<Option<(u64, Instant)>>,
     pub(super) peer_with_leader: Mutex<Option<String>>,
     halt: Halt,
     state: watch::Receiver<Arc<ClusterState>>,
@@ -114,6 +116,7 @@ impl Group {
             history,
             leader_without_quorum: Mutex::new(None),
             unreachable_leader: Mutex::new(None),
+            failed_relay: Mutex::new(None),
             peer_with_leader: Mutex::new(None),
             halt,
             state,
@@ -239,6 +242,11 @@ impl Group {
     pub fn other_leader(&self) -> Option<Leader> {
         let leader = self.leader.borrow().clone();
         leader.filter(|leader| leader.raft_id != self.raft_id)
+    }
+
+    /// Records whether the relay of a node has connected to `leader`.
+    pub fn record_relay(&self, leader: &Leader, has_connected: bool) {
+        *self.failed_relay.lock() = (!has_connected).then(|| (leader.raft_id, Instant::now()));
     }
 
     /// While this member has no leader, the address of another manager that has one.

@@ -181,11 +181,17 @@ impl Peers {
     /// soon if the member's host does not respond, but waits for a member that is short of CPU time.
     pub(super) async fn probe(&self, member: &Member) -> Result<(), Status> {
         let channel = Channels::new(self.dialer().with_kind(Kind::Session)).get_or_connect(member)?;
+        Self::exchange_padding(RaftClient::new(channel)).await
+    }
+
+    /// Like [`Self::probe`], but over the connection that this manager's requests use.
+    pub(super) async fn check_requests(&self, member: &Member) -> Result<(), Status> {
+        Self::exchange_padding(self.raft(member)?).await
+    }
+
+    async fn exchange_padding(mut client: RaftClient<Channel>) -> Result<(), Status> {
         let padding = vec![0; PROBE_BYTES];
-        RaftClient::new(channel)
-            .probe(wire::Padding { padding })
-            .await
-            .map(drop)
+        client.probe(wire::Padding { padding }).await.map(drop)
     }
 
     /// Whether the member has reported that it cannot call this leader.

@@ -3,7 +3,9 @@
 //! firewall that closes the leader's port, and a link that loses large packets.
 //!
 //! A *probe* tells a broken link from a slow link or disk. It sends a few kilobytes in both directions over
-//! a new connection, and touches no disk.
+//! a new connection, and touches no disk. A follower probes only while its requests or its relays to the leader
+//! fail. A node whose session fails asks for a relay, so that counts too. A firewall that drops only new
+//! connections causes no election until then, because an election would end the sessions that still work.
 //!
 //! To step down, the leader sends no appends or heartbeats for a while. To Raft these are lost messages, so no
 //! voting rule changes. The others elect a leader, or else this one goes on. A leadership transfer would not
@@ -20,13 +22,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::group::{Group, Leader};
 use super::quorum::is_quorum;
-use super::timing::LEASE;
+use super::timing::{LEASE, QUERY_TIMEOUT};
 use super::types::*;
 
-/// The time between two probes of a member that passes them.
+/// The time between two checks of a member that passes them.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A member counts as unreachable if no probe succeeds for this long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a failed relay counts. A node without a session asks again sooner.
+const RELAY_FAILURE_TTL: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The leader probes the other voters if it has committed none of its pending entries for this long.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);
@@ -62,12 +66,37 @@ async fn probe_leader(group: &Group, leader: Option<Leader>) {
     loop {
         sleep(PROBE_INTERVAL).await;
         // With fewer than three voters, the others have no quorum without the leader.
-        while group.membership().voter_ids().count() >= 3 && !is_reachable(group, &leader.member()).await {
+        while group.membership().voter_ids().count() >= 3 && !can_call(group, &leader).await {
             if group.unreachable_leader.lock().replace(leader.raft_id).is_none() {
                 tracing::warn!(address = leader.address, "this manager cannot call the leader");
             }
         }
         *group.unreachable_leader.lock() = None;
+    }
+}
+
+/// Whether this follower's requests and relays work, or else a probe succeeds, within [`PROBE_TIMEOUT`].
+async fn can_call(group: &Group, leader: &Leader) -> bool {
+    let member = leader.member();
+    let is_recent =
+        |(raft_id, at): (u64, Instant)| raft_id == leader.raft_id && at.elapsed() < RELAY_FAILURE_TTL;
+    let until_working = async {
+        loop {
+            let relays_fail = group.failed_relay.lock().is_some_and(is_recent);
+            if !relays_fail && group.peers().check_requests(&member).await.is_ok() {
+                return true;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let probing = async {
+        sleep(QUERY_TIMEOUT).await;
+        is_reachable(group, &member).await
+    };
+    tokio::select! {
+        biased;
+        works = until_working => works,
+        passed = timeout(PROBE_TIMEOUT, probing) => passed.unwrap_or(false),
     }
 }
 

@@ -44,7 +44,9 @@ pub async fn to_leader(
         .peers()
         .dialer()
         .dial_relayed(&leader.address, &leader.node_id);
-    let mut leader = dialing.await.map_err(io::Error::other)?;
+    let dialed = dialing.await;
+    server.group.record_relay(&leader, dialed.is_ok());
+    let mut leader = dialed.map_err(io::Error::other)?;
     drop(permit);
     let source = match source {
         IpAddr::V4(address) => address.to_ipv6_mapped(),

@@ -44,9 +44,7 @@ pub const ROWS: &[Row] = &[
         the_others_take_over(side)
     }),
     row("the leader's port is closed to new connections", 3, |side| {
-        with_input_rule(side, 1, "-m conntrack --ctstate NEW", || {
-            the_others_take_over(side)
-        })
+        with_input_rule(side, 1, "-m conntrack --ctstate NEW", || nothing_moves(side))
     }),
     row("a worker cannot reach the leader", 2, |side| {
         let from_worker = format!("-s {}", side.node(3).address());

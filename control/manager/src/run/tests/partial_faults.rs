@@ -166,11 +166,7 @@ async fn elections_within(seconds: u64, node: &Node) -> Vec<u64> {
 
 #[skep_sim_kernel::test]
 async fn a_leader_that_most_managers_cannot_call_steps_down() {
-    for fault in [
-        Fault::PortIsClosed,
-        Fault::NewConnectionsFail,
-        Fault::LargePacketsAreLost,
-    ] {
+    for fault in [Fault::PortIsClosed, Fault::LargePacketsAreLost] {
         let [one, two, three] = proxied_managers().await;
         one.set(fault);
         until("another manager leads", || two.node.leads() || three.node.leads()).await;
@@ -191,6 +187,29 @@ async fn a_leader_that_most_managers_cannot_call_steps_down() {
 }
 
 #[skep_sim_kernel::test]
+async fn a_leader_that_most_cannot_dial_stays_until_a_node_needs_a_connection() {
+    let [one, two, three] = proxied_managers().await;
+    let (_directory, _, joined) = one.node.join_as(&one.node.cluster().worker_token).await;
+    for manager in [&one, &two, &three] {
+        manager.set(Fault::NewConnectionsFail);
+    }
+    assert_eq!(elections_within(40, &two.node).await, [0; 0]);
+    two.node
+        .running
+        .manager
+        .propose(large_change("large"))
+        .await
+        .unwrap();
+
+    two.set(Fault::None);
+    three.set(Fault::None);
+    let followers = [&two, &three].map(|manager| manager.node.listen.to_string());
+    let _session = open_session(&joined.unwrap().identity, followers.into());
+    assert_ne!(elections_within(35, &two.node).await, [0; 0]);
+    stop_all([one.node, two.node, three.node]).await;
+}
+
+#[skep_sim_kernel::test]
 async fn a_leader_whose_entries_are_lost_steps_down() {
     let [one, two, three] = proxied_managers().await;
     two.set(Fault::LargePacketsAreLost);
@@ -206,7 +225,7 @@ async fn a_leader_whose_entries_are_lost_steps_down() {
 async fn a_leader_stays_if_the_others_have_no_quorum_without_it() {
     let [one, two, three] = proxied_managers().await;
     three.node.running.stop().await;
-    one.set(Fault::NewConnectionsFail);
+    one.set(Fault::PortIsClosed);
     for _ in 0..40 {
         sleep(Duration::from_secs(1)).await;
         assert!(one.node.leads());
