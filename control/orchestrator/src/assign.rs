@@ -291,6 +291,7 @@ fn published_assignment(state: &ClusterState, service: &Service) -> Option<Publi
             },
             node_index: node_index(state, &task.node_id),
             draining,
+            is_engine_down: state.is_engine_down(&task.node_id),
         })
     });
     Some(PublishedServiceAssignment {

@@ -142,6 +142,11 @@ impl ClusterState {
             .map_or(node_id.as_str(), |node| node_name(node))
     }
 
+    /// See [`NodeDescription::is_engine_down`].
+    pub fn is_engine_down(&self, node_id: &NodeId) -> bool {
+        self.nodes.get(node_id).is_some_and(|node| node.is_engine_down())
+    }
+
     pub fn is_ready(&self, node_id: &NodeId) -> bool {
         self.nodes
             .get(node_id)

@@ -124,6 +124,8 @@ pub struct SelfReport {
     pub unreachable_services: BTreeMap<String, u32>,
     /// See [`NodeDescription::address_conflicts`].
     pub address_conflicts: BTreeMap<u32, String>,
+    /// See [`NodeDescription::is_engine_down`].
+    pub is_engine_down: bool,
     /// See [`NodeStatus::lacks_engine`].
     pub lacks_engine: bool,
     /// Whether Docker and its containers are stopping or stopped. See `docker_stop.rs`.
@@ -143,11 +145,13 @@ impl SelfReport {
     /// Keeps traffic and new tasks away from this node until [`Self::record_engine_response`].
     pub fn record_docker_stop(&mut self) {
         self.is_docker_stopped = true;
+        self.is_engine_down = true;
         self.set_problems(Component::Engine, ["Docker was stopped on this node".to_string()]);
     }
 
     /// Records that the Engine has not responded for `duration`, which is more than a restart takes.
     pub fn record_engine_outage(&mut self, duration: Duration) {
+        self.is_engine_down = true;
         self.lacks_engine = duration >= REPLACE_AFTER;
         if !self.is_docker_stopped {
             let text = "the Docker Engine of this node does not respond: see systemctl status docker";
@@ -157,6 +161,7 @@ impl SelfReport {
 
     /// Ends an outage or a stop. `defect` is the reason why the Engine still cannot run tasks.
     pub fn record_engine_response(&mut self, defect: Option<String>) {
+        self.is_engine_down = false;
         self.lacks_engine = false;
         self.is_docker_stopped = false;
         self.set_problems(Component::Engine, defect);
@@ -250,6 +255,7 @@ impl SelfReport {
                 unreachable_services: self.unreachable_services.clone(),
                 address_conflicts: self.address_conflicts.clone(),
                 agent_version: env!("CARGO_PKG_VERSION").to_string(),
+                is_engine_down: self.is_engine_down,
                 is_partial: engine.is_none(),
                 ..engine.unwrap_or_default()
             }),

@@ -61,6 +61,9 @@ pub struct PublishedTask {
     /// Whether the task is draining: it keeps its existing connections, but gets no new ones.
     #[prost(bool, tag = "4")]
     pub draining: bool,
+    /// See [`crate::NodeDescription::is_engine_down`].
+    #[prost(bool, tag = "5")]
+    pub is_engine_down: bool,
 }
 
 /// How the traffic of a published port is routed (`skep.ingress.mode`).

@@ -119,6 +119,13 @@ impl Node {
     /// The label that names a node's site. Nodes at the same site reach each other at their local addresses.
     pub const SITE_LABEL: &str = "skep.network.site";
 
+    /// See [`NodeDescription::is_engine_down`].
+    pub fn is_engine_down(&self) -> bool {
+        self.description
+            .as_ref()
+            .is_some_and(|description| description.is_engine_down)
+    }
+
     /// The data path address, or the advertised address if the node has reported none.
     pub fn underlay(&self) -> &str {
         if self.data_path_address.is_empty() {
@@ -223,6 +230,10 @@ pub struct NodeDescription {
     /// agent started. Only a report has this flag. See [`Self::completed_with`].
     #[prost(bool, tag = "32")]
     pub is_partial: bool,
+    /// Whether the Docker Engine is stopped, or has not responded for longer than a restart takes. Nothing then
+    /// reads the containers' output, so a task that logs will block.
+    #[prost(bool, tag = "46")]
+    pub is_engine_down: bool,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });

@@ -58,6 +58,7 @@ pub fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignme
         node_index: node_index(state, &task.node_id),
         names: names.clone(),
         draining,
+        is_engine_down: state.is_engine_down(&task.node_id),
         resolves_early: resolves_early(task) && is_starting(state, task),
         workload: service.map(|service| policy::public_workload(&service.spec)),
     };
@@ -80,6 +81,7 @@ pub fn attachment_endpoint(state: &ClusterState, attachment: &Attachment) -> Opt
         node_index: node_index(state, &attachment.node_id),
         names: attachment.known_names().cloned().chain(short_id).collect(),
         draining: attachment.stopped,
+        is_engine_down: false,
         resolves_early: false,
         workload: Some(policy::container_workload(attachment)),
     })

@@ -1,7 +1,7 @@
 //! Decides which tasks leave a node whose Docker Engine has not responded for a minute. The node is not down:
-//! its containers still serve, but nothing checks their health or restarts them.
+//! its containers still run, but nothing checks their health or restarts them.
 //!
-//! A running task serves until its replacement runs, however long that takes. The node's agent then stops the
+//! A running task stays until its replacement runs, however long that takes. The node's agent then stops the
 //! process itself (`agent/node/src/core/engine_outage.rs`). Swarm marks the node as down, and leaves its
 //! containers running.
 

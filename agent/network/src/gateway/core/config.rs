@@ -61,7 +61,9 @@ pub fn build_config(backends: &Backends<'_>) -> Option<Feed> {
         locals,
     } = *backends;
     let gateway = assignments.gateways.values().next()?;
-    let effective = backends.effective_endpoints();
+    let mut effective = backends.effective_endpoints();
+    let is_avoided = backends.avoided_filter();
+    effective.retain(|endpoint| !is_avoided(endpoint));
     let reach = Reachability {
         assignments,
         connected_networks: connected_networks(assignments, &gateway.service_id, locals),

@@ -13,7 +13,7 @@ use skep_model::{
 use crate::access::core::allow_lists;
 use crate::core::ports::{Port, protocol_of};
 use crate::peers::core::ended_tasks::task_hash;
-use crate::peers::core::health::NodeHealth;
+use crate::peers::core::health::{EngineOutage, NodeHealth};
 
 #[derive(Debug, Clone, Copy)]
 pub struct MeshInputs<'a> {
@@ -107,12 +107,19 @@ fn published_tasks(
         !inputs.health.is_withdrawn(task.node_index, &task.task_id)
             && (published.mode() != IngressMode::Local || task.node_index == inputs.health.self_index)
     });
+    let mut outage = EngineOutage::default();
+    for task in eligible
+        .clone()
+        .filter(|task| !task.draining && inputs.health.is_alive(task.node_index))
+    {
+        outage.count(task.is_engine_down);
+    }
     let tasks = eligible.filter_map(|task| {
         Some(PublishedTask {
             task_hash: task_hash(&task.task_id),
             address: pick(&task.addresses)?,
             node: task.node_index,
-            draining: task.draining,
+            draining: task.draining || task.is_engine_down && outage.avoids_affected(),
         })
     });
     let mut tasks: Vec<PublishedTask> = tasks.collect();

@@ -4,6 +4,9 @@
 //! connected to its network. A service without backends falls back on its tasks on *silent* nodes: nodes
 //! whose agent is down or unreachable, but whose tasks may still run. If it has none of those either, its
 //! virtual IP leads to the starting tasks that DNS already has.
+//!
+//! Virtual IPs and the gateway also avoid tasks whose Docker Engine is down. DNS keeps them, because the members
+//! of a cluster find each other there.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +15,7 @@ use std::net::IpAddr;
 use skep_model::{Assignments, EndpointAssignment, v4};
 
 use crate::core::endpoint::Endpoints;
-use crate::peers::core::health::NodeHealth;
+use crate::peers::core::health::{EngineOutage, NodeHealth};
 
 /// The facts from which backends are chosen.
 #[derive(Debug, Clone, Copy)]
@@ -28,8 +31,25 @@ impl<'a> Backends<'a> {
         let mut backends =
             self.addresses_if(|endpoint| endpoint.resolves_early && self.is_reachable(endpoint));
         // A service's backends replace its starting tasks.
-        backends.extend(self.addresses_if(self.backend_filter()));
+        let (is_backend, is_avoided) = (self.backend_filter(), self.avoided_filter());
+        backends.extend(self.addresses_if(|endpoint| is_backend(endpoint) && !is_avoided(endpoint)));
         backends
+    }
+
+    /// Returns a predicate that accepts the endpoints that are avoided because their Engine is down.
+    pub fn avoided_filter(&self) -> impl Fn(&EndpointAssignment) -> bool {
+        let endpoints = self.assignments.endpoints.values();
+        let mut outages: BTreeMap<(&str, &str), EngineOutage> = BTreeMap::new();
+        if endpoints.clone().any(|endpoint| endpoint.is_engine_down) {
+            for endpoint in endpoints.filter(|endpoint| !endpoint.draining && self.is_reachable(endpoint)) {
+                let key = (endpoint.network_id.as_str(), endpoint.service_id.as_str());
+                outages.entry(key).or_default().count(endpoint.is_engine_down);
+            }
+        }
+        move |endpoint| {
+            let key = (endpoint.network_id.as_str(), endpoint.service_id.as_str());
+            endpoint.is_engine_down && outages.get(&key).is_some_and(EngineOutage::avoids_affected)
+        }
     }
 
     fn addresses_if(

@@ -42,3 +42,24 @@ impl NodeHealth {
         hashes.is_some_and(|hashes| hashes.contains(&task_hash(task_id)))
     }
 }
+
+/// Counts the serving tasks of one service, to decide whether new connections avoid those whose Docker Engine is
+/// down. Such a task blocks as soon as its log fills the pipe to the Engine.
+#[derive(Debug, Default)]
+pub struct EngineOutage {
+    affected: usize,
+    others: usize,
+}
+
+impl EngineOutage {
+    /// Call it for each task that is reachable and not draining.
+    pub fn count(&mut self, is_engine_down: bool) {
+        self.affected += usize::from(is_engine_down);
+        self.others += usize::from(!is_engine_down);
+    }
+
+    /// False if over half of the tasks are affected. They may still work, and the others could be overloaded.
+    pub fn avoids_affected(&self) -> bool {
+        self.others > 0 && self.affected <= self.others
+    }
+}

@@ -72,6 +72,7 @@ fn published(port: u32) -> Assignments {
         addresses: vec!["10.255.0.3".parse().unwrap()],
         node_index: node,
         draining: node == 3,
+        is_engine_down: false,
     };
     Assignments::single(PublishedServiceAssignment {
         service_id: "web".into(),
@@ -299,6 +300,52 @@ fn backends_are_running_and_reachable() {
         .map(|endpoint| endpoint.address)
         .collect();
     assert_eq!(reachable, [3, 5, 6, 7].map(address));
+}
+
+#[test]
+fn tasks_without_an_engine_are_the_last_resort_unless_they_are_most() {
+    // The nodes without an Engine, the dead nodes, and the nodes whose tasks are avoided.
+    let cases: [[&[u32]; 3]; 4] = [
+        [&[2], &[], &[2]],
+        [&[2, 3], &[], &[2, 3]],
+        [&[2, 3, 4], &[], &[]],
+        [&[2], &[3, 4, 5], &[]],
+    ];
+    for [affected, dead, avoided] in cases {
+        let mut all = Assignments::from_iter([network(), service(), published(8080)]);
+        all.extend((2..=5).map(|node| endpoint(node + 1, node.into(), false)));
+        for endpoint in all.endpoints.values_mut() {
+            endpoint.is_engine_down = affected.contains(&endpoint.node_index);
+        }
+        let tasks = all.endpoints.values().map(|endpoint| ModelTask {
+            task_id: endpoint.id.as_str().into(),
+            addresses: endpoint.addresses.clone(),
+            node_index: endpoint.node_index,
+            draining: false,
+            is_engine_down: endpoint.is_engine_down,
+        });
+        all.published.values_mut().next().unwrap().tasks = tasks.collect();
+        let tables = build_with(&all, dead, &[]).tables;
+        let names = with(&all, dead, &[], &BTreeSet::new(), effective_assignments);
+        assert_eq!(tables.published[0].tasks.len(), 4);
+        for task in tables.published[0]
+            .tasks
+            .iter()
+            .filter(|task| !dead.contains(&task.node))
+        {
+            assert_eq!(task.draining, avoided.contains(&task.node), "{affected:?}");
+            assert_eq!(
+                tables.services[0].backends.contains(&task.address),
+                !task.draining
+            );
+        }
+        assert!(
+            names
+                .endpoints
+                .values()
+                .all(|one| one.draining == dead.contains(&one.node_index))
+        );
+    }
 }
 
 #[test]

@@ -232,6 +232,7 @@ fn change_assignments(all: &mut Assignments, [kind, on, id, a, b, c, d, e]: Chan
             node_index: u32::from(a % 3) + 1,
             names: names[..usize::from(on % 3)].to_vec(),
             draining: b < 90,
+            is_engine_down: b > 200,
             resolves_early: c < 70,
             sources: Vec::new(),
             workload: workload(e),
