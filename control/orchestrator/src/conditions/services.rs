@@ -48,6 +48,7 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         Condition::starting(name).with_findings(problem)
     } else {
         let problem = crash.or_else(|| is_not_restarted(state, service_tasks, &slots, now));
+        let problem = problem.or_else(|| update_waits_for_engine(state, service_tasks));
         confirm(state, name, &slots).with_findings(problem.or_else(|| update_waits(name, &slots, now)))
     };
     Condition {
@@ -297,6 +298,20 @@ fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
     };
     let text = format!("the update of service {name} waits: {reason}");
     Some(Finding::warning("update", text, advice(name, Some(task))))
+}
+
+fn update_waits_for_engine(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
+    let service = Some(service_tasks.service).filter(|service| service.update_state().is_in_progress())?;
+    let mut serving = service_tasks.tasks.iter().filter(|task| serves(state, task));
+    let task =
+        serving.find(|task| state.is_engine_down(&task.node_id) && !is_up_to_date(service, task, None))?;
+    let node = state.name_of_node(&task.node_id);
+    let text = format!(
+        "the update of service {} waits for the Docker Engine of {node}",
+        service.spec.name
+    );
+    let advice = Advice::new(format!("get the cause and its fix on {node}"), "sudo skep doctor");
+    Some(Finding::warning("update", text, advice))
 }
 
 fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {

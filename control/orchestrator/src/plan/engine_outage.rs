@@ -7,7 +7,10 @@
 
 use skep_model::*;
 
+use crate::scheduler::filter::TaskFilters;
+use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
+use crate::task_failures::FailureTracker;
 use crate::volume_data::records::pins;
 
 /// Whether the task is replaced because of its node's Engine.
@@ -26,6 +29,26 @@ pub fn must_move(state: &ClusterState, task: &Task) -> bool {
     // On a drained node, the rules of the drain apply.
     let is_drained = |node: &Node| node.spec.availability() == Availability::Drain;
     node_without_engine(state, task).is_some_and(|node| !is_drained(node) && is_movable())
+}
+
+/// Whether an update must keep the task for now: its node cannot start a successor, and no other node can
+/// take one.
+pub fn blocks_update(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    if !state.is_engine_down(&task.node_id) {
+        return false;
+    }
+    let new = Task {
+        spec: service.spec.task.clone(),
+        ports: service.ports.clone(),
+        ..task.clone()
+    };
+    let tracker = FailureTracker::default();
+    let failures = tracker.by_version(0);
+    let filters = TaskFilters::new(state, &new, &failures);
+    let mut others = state
+        .ready_nodes()
+        .filter_map(|node| NodeInfo::new(state, &node.id));
+    filters.pinned_node(&new) == Some(&task.node_id) || !others.any(|info| filters.fits(&info).is_ok())
 }
 
 /// Whether the task's successor may start before the task has stopped. An agent that has lost the record

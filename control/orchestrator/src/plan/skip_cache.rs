@@ -113,7 +113,11 @@ impl SkipCache {
         if self.have_nodes_changed(state) {
             services.extend(state.services.marked(By::Global).map(|service| &service.id));
             // Whether tasks leave a node without an Engine depends on the state of all nodes.
-            for node in state.nodes.values().filter(|node| node.lacks_engine) {
+            for node in state
+                .nodes
+                .values()
+                .filter(|node| node.lacks_engine || node.is_engine_down())
+            {
                 services.extend(state.tasks.by(By::Node, &node.id).map(|task| &task.service_id));
             }
         }

@@ -17,6 +17,7 @@
 //! - With `start-first`, the update does not wait for an old task to end. That task keeps its reservations.
 //! - Pinned slots come last, because they have only one node to run on. Last of all come those whose node the
 //!   new constraints rule out. They block only each other, so the update does not stop them all.
+//! - A slot whose new task could start only on a node without its Engine keeps its task, and blocks no other slot.
 //! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the
 //!   monitor time. The exception is a script that completes (`skep.restart.may-complete`).
 //! - The update is complete when the monitor time has passed for every new task.
@@ -29,9 +30,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
-use super::restart;
 use super::round::{Round, Slots, tasks_at};
 use super::slot::{self, SlotState};
+use super::{engine_outage, restart};
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 use crate::volume_data::records::pins;
@@ -57,7 +58,8 @@ pub struct Update<'a> {
     /// The current tasks of the slots that still need a new task. Slots without a running task come first,
     /// because replacing them causes no downtime.
     outdated: Vec<&'a Task>,
-    /// The number of further slots that need a new task. They get it when `outdated` is empty.
+    /// The number of further slots that need a new task. They get it when `outdated` is empty, or when their
+    /// Engine returns.
     postponed: usize,
     /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
@@ -103,7 +105,18 @@ impl<'a> Update<'a> {
         for (key, state) in states {
             let Some(task) = state.task() else { continue };
             let slot = tasks_at(slots, *key);
-            if update.is_due(round, slot, task) {
+            let must_stay = |old: &&Task| {
+                slot::serves(round, old)
+                    && !is_up_to_date(service, old, round.node(old))
+                    && engine_outage::blocks_update(round.state, service, old)
+            };
+            if slot
+                .iter()
+                .filter(|old| old.spec_version != service.spec_version)
+                .any(must_stay)
+            {
+                update.postponed += 1;
+            } else if update.is_due(round, slot, task) {
                 update.outdated.push(task);
             } else if matches!(state, SlotState::Unchanged(_) | SlotState::Replaced(..))
                 && is_awaited(slot, task)
@@ -130,7 +143,7 @@ impl<'a> Update<'a> {
             let count = self.outdated.len();
             self.outdated.retain(may_run);
             self.waiting.retain(may_run);
-            self.postponed = count - self.outdated.len();
+            self.postponed += count - self.outdated.len();
         }
     }
 
@@ -138,6 +151,11 @@ impl<'a> Update<'a> {
     /// completed update does not retry the slots that it failed to update.
     fn may_proceed(&self) -> bool {
         self.service.update_status.is_none() || self.service.update_state().is_in_progress()
+    }
+
+    /// The number of slots that still need a new task.
+    fn remaining(&self) -> usize {
+        self.outdated.len() + self.postponed
     }
 
     fn is_new(&self, task: &Task) -> bool {
@@ -195,11 +213,11 @@ impl<'a> Update<'a> {
     /// rolled back. In that case the service has changed, so its tasks are planned in the next round. Call
     /// this before creating any task, so that new tasks count as part of the update.
     pub fn begin_or_abort(&mut self, round: &mut Round<'a, '_>) -> bool {
-        if !self.may_proceed() || self.number == 0 && self.outdated.is_empty() {
+        if !self.may_proceed() || self.number == 0 && self.remaining() == 0 {
             return false;
         }
         if self.number == 0 {
-            self.total_slots = (self.outdated.len() + self.postponed) as u64;
+            self.total_slots = self.remaining() as u64;
             failure_action::begin(round, self.service, self.total_slots);
         }
         let failed = failure_action::failed(&self.config, &self.monitored, self.total_slots);
@@ -259,7 +277,7 @@ impl<'a> Update<'a> {
             }
         }
         let has_begun = self.number != 0 || failure_action::is_rollback(self.service);
-        if has_begun && self.outdated.is_empty() && self.in_flight == 0 && self.is_over(round) {
+        if has_begun && self.remaining() == 0 && self.in_flight == 0 && self.is_over(round) {
             failure_action::complete(round, self.service);
         }
     }

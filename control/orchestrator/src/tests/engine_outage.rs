@@ -33,6 +33,10 @@ fn set_outage(world: &mut World, node: &str, lacks_engine: bool) {
         id: node.into(),
         state: Some(state.into()),
         lacks_engine: Some(lacks_engine),
+        description: Some(NodeDescription {
+            is_engine_down: lacks_engine,
+            ..world.state.nodes[node].description.clone().unwrap_or_default()
+        }),
         ..Default::default()
     }));
     world.plan();
@@ -115,6 +119,74 @@ fn a_task_that_cannot_move_keeps_its_traffic_and_stays_after_the_outage() {
             assert!(serves_on_first_node(&world), "case {number}");
             assert_eq!(wanted(&world), before, "case {number}");
         }
+    }
+}
+
+fn force_update(world: &mut World) {
+    let service = &world.state.services["web"];
+    let mut spec = service.spec.clone();
+    spec.task.force_update += 1;
+    let update = UpdateService {
+        id: service.id.clone(),
+        version: service.meta.version,
+        spec,
+        ..Default::default()
+    };
+    assert_eq!(world.apply(Change::UpdateService(update)).rejection, None);
+}
+
+/// Lets an hour pass, and returns the state of the update and the nodes on which outdated tasks serve.
+fn update_after_an_hour(world: &mut World) -> (UpdateState, Vec<&str>) {
+    world.settle();
+    world.now += 3600 * SECOND;
+    world.settle();
+    let outdated = serving(&world.state, &"web".into()).filter(|task| task.spec.force_update == 0);
+    let nodes = outdated.map(|task| task.node_id.as_str()).collect();
+    (world.state.services["web"].update_state(), nodes)
+}
+
+#[test]
+fn an_update_keeps_a_task_whose_successor_could_not_start() {
+    let edits: [Edit; 3] = [
+        |spec| spec.mode = Some(ServiceMode::Global(GlobalMode {})),
+        |spec| spec.task.placement.get_or_insert_default().constraints = vec!["node.id==n1".into()],
+        |spec| mount(spec, MountKind::Volume, "data", false),
+    ];
+    for (number, edit) in edits.into_iter().enumerate() {
+        let mut world = running(edit);
+        set_outage(&mut world, "n1", true);
+        force_update(&mut world);
+        assert_eq!(
+            update_after_an_hour(&mut world),
+            (UpdateState::Updating, vec!["n1"]),
+            "case {number}"
+        );
+        set_outage(&mut world, "n1", false);
+        assert_eq!(
+            update_after_an_hour(&mut world),
+            (UpdateState::Completed, vec![]),
+            "case {number}"
+        );
+    }
+}
+
+#[test]
+fn an_update_replaces_a_task_whose_successor_can_start() {
+    let cases: [(Edit, &str); 4] = [
+        (|_| {}, "n1"),
+        (|spec| restart(spec, RestartCondition::None, 0), "n1"),
+        (|spec| mount(spec, MountKind::Bind, "/srv", true), "n1"),
+        (|spec| mount(spec, MountKind::Volume, "data", false), "n2"),
+    ];
+    for (number, (edit, node)) in cases.into_iter().enumerate() {
+        let mut world = running(edit);
+        set_outage(&mut world, node, true);
+        force_update(&mut world);
+        assert_eq!(
+            update_after_an_hour(&mut world),
+            (UpdateState::Completed, vec![]),
+            "case {number}"
+        );
     }
 }
 
