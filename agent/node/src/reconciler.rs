@@ -343,6 +343,15 @@ impl Reconciler {
                 self.observed.retry_at.remove(&task_id);
                 self.inspections.inspect_changed(container_id, task_id);
             }
+            Outcome::Created {
+                container_id,
+                warning,
+            } => {
+                self.observed
+                    .warnings
+                    .extend(warning.map(|text| (task_id.clone(), text)));
+                self.handle_outcome(task_id, Outcome::Inspect(container_id));
+            }
             Outcome::Listening => {
                 self.observed.listening.insert(task_id);
             }

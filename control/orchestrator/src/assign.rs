@@ -406,6 +406,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
                 update_settings::transfer_drain(s, task, || !is_up_to_date(s, task, None))
             }),
         runs_when_listening: service.is_some_and(|s| update_settings::runs_when_listening(&s.spec)),
+        needs_newest_image: task.update != 0 && !task.is_rollback,
         generic: task.generic.clone(),
         workload: service.map(|service| default_egress::local_workload(state, &service.spec)),
         default_log_driver: task.default_log_driver.clone(),

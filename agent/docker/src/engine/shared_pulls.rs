@@ -1,5 +1,5 @@
 //! Runs at most one pull at a time for each image. Defines the timeout for an unresponsive registry, and how
-//! long pulls are skipped after a timeout. The timeout is shorter if the node already has the image.
+//! long pulls are skipped after a timeout. The timeout is shorter if the node can do without the pull.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,15 +19,25 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Idle timeout of a pull that only checks for a newer image. An unreachable registry must not delay a
 /// restart.
-const REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long checks for a newer image are skipped after a timeout. Otherwise each replica of an update would
+pub const REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long checks for a newer image are skipped after a timeout. Otherwise each replica would
 /// wait for the timeout.
 const REFRESH_BACKOFF: Duration = Duration::from_secs(30);
 
 type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
 
-/// Identifies a pull: the image, the credentials, and whether the node already has an image of that name.
-type Key = (String, Option<String>, bool);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Purpose {
+    /// The node has no image of that name.
+    Missing,
+    /// The node has an image of that name, and an update asks for the newest one.
+    Update,
+    /// The node has an image of that name, which is good enough.
+    Refresh,
+}
+
+/// Identifies a pull by its image, its credentials and its purpose.
+type Key = (String, Option<String>, Purpose);
 
 pub struct Pulls {
     /// See [`REFRESH_IDLE_TIMEOUT`] and [`REFRESH_BACKOFF`].
@@ -35,8 +45,8 @@ pub struct Pulls {
     refresh_backoff: Duration,
     in_flight: Mutex<HashMap<Key, WeakShared<Pull>>>,
     timed_out: Arc<Mutex<HashMap<String, Instant>>>,
-    /// The idle timeout of the next pull that a task needs.
-    idle_timeout: Arc<Mutex<Duration>>,
+    /// The next idle timeout of each missing image whose last pull has timed out.
+    idle_timeouts: Arc<Mutex<HashMap<String, Duration>>>,
 }
 
 impl Default for Pulls {
@@ -46,14 +56,14 @@ impl Default for Pulls {
             refresh_backoff: REFRESH_BACKOFF,
             in_flight: Mutex::default(),
             timed_out: Arc::default(),
-            idle_timeout: Arc::new(Mutex::new(IDLE_TIMEOUT)),
+            idle_timeouts: Arc::default(),
         }
     }
 }
 
 impl Pulls {
     /// Joins the in-flight pull of this image, or starts one. The pull is cancelled when its last waiter is
-    /// dropped. Set `present` if the node already has the image; the pull then only checks for a newer one.
+    /// dropped.
     ///
     /// # Errors
     /// Returns the pull's [`EngineError`]. Layers that were already pulled are kept.
@@ -62,13 +72,13 @@ impl Pulls {
         engine: &Engine,
         image: &str,
         auth: Option<&str>,
-        present: bool,
+        purpose: Purpose,
     ) -> Result<(), Arc<EngineError>> {
-        if present && self.is_backing_off(image) {
+        if purpose == Purpose::Refresh && self.is_backing_off(image) {
             tracing::debug!(image, "skipping the pull: the registry timed out recently");
             return Ok(());
         }
-        let key = (image.to_string(), auth.map(str::to_string), present);
+        let key = (image.to_string(), auth.map(str::to_string), purpose);
         let pull = {
             let mut in_flight = self.in_flight.lock();
             in_flight.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
@@ -88,29 +98,28 @@ impl Pulls {
         timed_out.contains_key(image)
     }
 
-    fn start(&self, engine: Engine, (image, auth, present): Key) -> Pull {
+    fn start(&self, engine: Engine, (image, auth, purpose): Key) -> Pull {
         let timed_out = self.timed_out.clone();
-        let next_timeout = self.idle_timeout.clone();
-        let idle_timeout = if present {
-            self.refresh_idle_timeout
-        } else {
-            *next_timeout.lock()
+        let next_timeouts = self.idle_timeouts.clone();
+        let idle_timeout = match purpose {
+            Purpose::Missing => next_timeouts.lock().remove(&image).unwrap_or(IDLE_TIMEOUT),
+            Purpose::Update => IDLE_TIMEOUT,
+            Purpose::Refresh => self.refresh_idle_timeout,
         };
         async move {
-            tracing::info!(%image, present, "pull");
+            tracing::info!(%image, ?purpose, "pull");
             let pulled = engine.pull(&image, auth.as_deref(), idle_timeout).await;
             if let Err(error) = &pulled {
-                tracing::warn!(%image, present, error = %chain(error), "pull");
+                tracing::warn!(%image, ?purpose, error = %chain(error), "pull");
             }
             let has_timed_out = matches!(pulled, Err(EngineError::Timeout { .. }));
             if has_timed_out {
-                timed_out.lock().insert(image, Instant::now());
+                timed_out.lock().insert(image.clone(), Instant::now());
             }
-            if !present {
-                *next_timeout.lock() = match has_timed_out {
-                    true => MAX_IDLE_TIMEOUT.min(idle_timeout * 2),
-                    false => IDLE_TIMEOUT,
-                };
+            if has_timed_out && purpose == Purpose::Missing {
+                next_timeouts
+                    .lock()
+                    .insert(image, MAX_IDLE_TIMEOUT.min(idle_timeout * 2));
             }
             pulled.map_err(Arc::new)
         }
@@ -156,7 +165,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (engine, requests) = engine(directory.path(), Duration::from_millis(100));
         let pulls = Pulls::default();
-        let pull = |image| pulls.pull(&engine, image, None, true);
+        let pull = |image| pulls.pull(&engine, image, None, Purpose::Refresh);
         let all = join_all(["web", "web", "db", "web", "db"].map(pull)).await;
         assert!(all.iter().all(Result::is_ok), "{all:?}");
         assert_eq!(requests.load(Ordering::Relaxed), 2);
@@ -178,9 +187,9 @@ mod tests {
                 refresh_backoff: backoff,
                 ..Pulls::default()
             };
-            assert!(pulls.pull(&engine, "web", None, true).await.is_err());
+            assert!(pulls.pull(&engine, "web", None, Purpose::Refresh).await.is_err());
             assert_eq!(
-                pulls.pull(&engine, "web", None, true).await.is_ok(),
+                pulls.pull(&engine, "web", None, Purpose::Refresh).await.is_ok(),
                 backoff > Duration::ZERO
             );
             assert_eq!(requests.load(Ordering::Relaxed), total);

@@ -53,6 +53,8 @@ pub struct Observed {
     pub listening: BTreeSet<TaskId>,
     /// Ids of the networks that each gateway container was last connected to.
     pub connected: BTreeMap<TaskId, BTreeSet<NetworkId>>,
+    /// What each task shows as its error although it runs.
+    pub warnings: BTreeMap<TaskId, String>,
     /// Tasks with an action in flight.
     pub busy: BTreeSet<TaskId>,
     /// Tasks whose container is being inspected: `containers` may be out of date for them.
@@ -156,6 +158,7 @@ impl Observed {
             .retain(|id| exists(id) || self.inspecting.contains(id));
         self.listening.retain(exists);
         self.connected.retain(|id, _| exists(id));
+        self.warnings.retain(|id, _| exists(id));
         self.retry_at.retain(|id, _| exists(id));
         let running = self
             .containers
@@ -532,7 +535,8 @@ fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, 
                 let task_id = task_id.clone();
                 reporter.plan.actions.push(Action::Report { task_id, status });
             }
-            reporter.report(TaskState::Running, "started", String::new(), Some(container));
+            let warning = observed.warnings.get(&task_id).cloned().unwrap_or_default();
+            reporter.report(TaskState::Running, "started", warning, Some(container));
             if is_gateway(reporter.task)
                 && observed.connected.get(&task_id) != Some(&reporter.task.network_ids())
             {

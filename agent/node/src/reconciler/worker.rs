@@ -42,6 +42,11 @@ const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(3);
 pub enum Outcome {
     /// The action is done or no longer needed. The container with this id or name must be inspected.
     Inspect(String),
+    /// The container exists. The task shows the warning while it runs.
+    Created {
+        container_id: String,
+        warning: Option<String>,
+    },
     /// The task has ended with this status.
     Ended {
         state: TaskState,
@@ -92,8 +97,7 @@ impl Worker {
         match action {
             Action::Report { task_id, .. } => Outcome::Inspect(task_id.into()),
             Action::Create { task_id } => match self.create(&task_id, desired).await {
-                Ok(container_id) => Outcome::Inspect(container_id),
-                Err(outcome) => outcome,
+                Ok(outcome) | Err(outcome) => outcome,
             },
             Action::Start {
                 task_id,

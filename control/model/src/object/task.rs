@@ -60,6 +60,9 @@ pub struct Task {
     /// does.
     #[prost(uint64, tag = "16")]
     pub update: u64,
+    /// Whether the task's `update` is a rollback.
+    #[prost(bool, tag = "46")]
+    pub is_rollback: bool,
     /// When the managers learned that the task is running. An update's monitoring period starts at this time.
     #[prost(int64, optional, tag = "17")]
     pub ran_at: Option<Timestamp>,

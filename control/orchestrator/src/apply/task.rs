@@ -232,6 +232,7 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
             .get(&step.slot)
             .cloned()
             .unwrap_or_default(),
+        is_rollback: step.by_update && service.update_state() == UpdateState::RollbackStarted,
         is_rebalance: step.is_rebalance,
         default_log_driver: state.default_log_driver(&service),
         update: match service.update_progress {

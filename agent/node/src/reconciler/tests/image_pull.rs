@@ -102,3 +102,25 @@ async fn a_task_waits_for_a_local_image_until_the_node_that_has_it_is_down() {
     node.reaches("web", TaskState::Rejected, SEVERAL_LIST_INTERVALS)
         .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_update_waits_a_minute_for_the_registry_and_reports_a_fallback() {
+    let node = Node::start(&[]);
+    let update = |id| {
+        assign_image(&node, id, "local");
+        node.edit(id, |task| task.needs_newest_image = true);
+    };
+    update("unpublished");
+    assert_eq!(node.reaches("unpublished", Running, SHORT_TIMEOUT).await.err, "");
+    node.engine.script().held.insert(PULL.into());
+    assign_image(&node, "restarted", "local");
+    assert_eq!(
+        node.reaches("restarted", Running, SHORT_TIMEOUT * 2).await.err,
+        ""
+    );
+    update("updated");
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    node.reaches("updated", TaskState::Preparing, SETTLE_TIME).await;
+    let status = node.reaches("updated", Running, SEVERAL_LIST_INTERVALS).await;
+    assert!(status.err.starts_with("uses the cached image"), "{status:?}");
+}

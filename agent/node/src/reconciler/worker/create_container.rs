@@ -21,15 +21,15 @@ use crate::io::dynamic_ports;
 const SLOW_CREATE: Duration = Duration::from_secs(60);
 
 impl Worker {
-    /// Creates the task's container, and returns its id.
-    pub(super) async fn create(&self, task_id: &TaskId, desired: &DesiredState) -> Result<String, Outcome> {
+    /// Creates the task's container.
+    pub(super) async fn create(&self, task_id: &TaskId, desired: &DesiredState) -> Result<Outcome, Outcome> {
         let Some(mut task) = desired.task(task_id).cloned() else {
             return Err(Outcome::Retry {
                 reason: "the task is gone".into(),
             });
         };
         create::check(&task, &self.base_context(desired)).map_err(|error| rejected(error.to_string()))?;
-        self.fetch_image(&task).await?;
+        let warning = self.fetch_image(&task).await?;
         // Prepare the volumes first, because Docker copies the image's files into an empty volume when it
         // creates the container.
         self.prepare_volumes(task_id).await?;
@@ -65,13 +65,17 @@ impl Worker {
             () = cancelled => None,
         };
         self.slow_creates.lock().remove(task_id);
-        match created {
+        let container_id = match created {
             None => Err(Outcome::Inspect(task.name(&desired.node_id))),
             Some(Err(error)) if error.status() == Some(409) => {
                 self.handle_name_conflict(&task, desired, error).await
             }
             Some(created) => created.map_err(reject_or_retry),
-        }
+        }?;
+        Ok(Outcome::Created {
+            container_id,
+            warning,
+        })
     }
 
     /// Makes sure that the task's volumes have the data that the managers expect.

@@ -1,16 +1,18 @@
 //! Gets a task's image from a registry or from another node, or builds it if it is built in. Decides when to
 //! pull an image again, and when a failed pull rejects the task ("No such image").
 
+use skep_docker::engine::shared_pulls::{Purpose, REFRESH_IDLE_TIMEOUT};
 use skep_docker::engine::{EngineError, builtin_images, image_pull};
 use skep_host::error_format::chain;
 use skep_model::{NodeId, TaskAssignment};
+use tokio::time::Instant;
 
 use super::{Outcome, Worker, reject_or_retry, rejected, retry};
 
 impl Worker {
     /// Pulls the task's image. A failed pull is an error only if the node has no copy of the image. The pull
-    /// is cancelled if the task is no longer desired.
-    pub(super) async fn fetch_image(&self, task: &TaskAssignment) -> Result<(), Outcome> {
+    /// is cancelled if the task is no longer desired. Returns a warning if an update falls back to that copy.
+    pub(super) async fn fetch_image(&self, task: &TaskAssignment) -> Result<Option<String>, Outcome> {
         let spec = &task.spec.container;
         let present = self
             .engine
@@ -18,11 +20,11 @@ impl Worker {
             .await
             .map_err(reject_or_retry)?;
         if present && (spec.local_image.is_some() || image_pull::is_pinned(&spec.image)) {
-            return Ok(());
+            return Ok(None);
         }
         if let Some(local) = &spec.local_image {
             return tokio::select! {
-                fetched = self.images.try_fetch(&spec.image, local) => fetched.map_err(|error| {
+                fetched = self.images.try_fetch(&spec.image, local) => fetched.map(|()| None).map_err(|error| {
                     match error.is_transient {
                         true => Outcome::Retry { reason: error.message },
                         false => rejected(error.message),
@@ -32,14 +34,24 @@ impl Worker {
             };
         }
         if builtin_images::is_builtin(&spec.image) {
-            return self.ensure_builtin_image(&spec.image).await;
+            return self.ensure_builtin_image(&spec.image).await.map(|()| None);
         }
         let auth = spec.registry_auth.as_deref();
+        let purpose = match (present, task.needs_newest_image) {
+            (false, _) => Purpose::Missing,
+            (true, true) => Purpose::Update,
+            (true, false) => Purpose::Refresh,
+        };
+        let start = Instant::now();
         let pulled = tokio::select! {
-            pulled = self.pulls.pull(&self.engine, &spec.image, auth, present) => pulled,
+            pulled = self.pulls.pull(&self.engine, &spec.image, auth, purpose) => pulled,
             () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
         };
         let name = image_pull::with_tag(&spec.image);
+        // An image that is in no registry is refused at once. On an offline host, a short name is the only sign.
+        let is_local = |error: &EngineError| {
+            error.status() == Some(404) || !name.contains('/') && start.elapsed() < REFRESH_IDLE_TIMEOUT
+        };
         match pulled.as_ref().map_err(AsRef::as_ref) {
             Err(EngineError::Refused { message, .. }) if !present => {
                 Err(rejected(format!("No such image: {name} ({message})")))
@@ -48,7 +60,14 @@ impl Worker {
                 reason: format!("the pull of {name} made no progress for {seconds} s"),
             }),
             Err(error) if !present => Err(retry(error)),
-            _ => Ok(()),
+            Err(EngineError::Timeout { seconds, .. }) if purpose == Purpose::Update => Ok(Some(format!(
+                "uses the cached image: the pull of {name} made no progress for {seconds} s"
+            ))),
+            Err(error @ EngineError::Unreachable { .. }) if purpose == Purpose::Update => Err(retry(error)),
+            Err(error) if purpose == Purpose::Update && !is_local(error) => Ok(Some(format!(
+                "uses the cached image: cannot pull {name} ({error})"
+            ))),
+            _ => Ok(None),
         }
     }
 
