@@ -133,6 +133,7 @@ fn allocate(round: &mut Round, waiting: &[&Task]) {
         let networks: Option<Vec<&Network>> = task
             .networks
             .iter()
+            .filter(|n| !round.state.is_node_local(&n.network_id))
             .map(|n| round.state.networks.get(&n.network_id).map(|n| &**n))
             .collect();
         let Some(networks) = networks else { continue };

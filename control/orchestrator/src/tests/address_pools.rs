@@ -51,3 +51,46 @@ proptest! {
         prop_assert_eq!(&world.state.networks["again"].ipam[0].subnet, &freed);
     }
 }
+
+#[test]
+fn a_task_that_is_also_on_a_bridge_gets_a_freed_address() {
+    let mut world = World::new();
+    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    for (name, driver, subnet) in [
+        ("small", "overlay", "192.168.7.0/29"),
+        ("lan", "bridge", "192.168.8.0/24"),
+    ] {
+        let mut spec = NetworkSpec {
+            name: name.into(),
+            driver: driver.into(),
+            ..Default::default()
+        };
+        spec.ipam.get_or_insert_default().configs.push(IpamConfig {
+            subnet: subnet.into(),
+            ..Default::default()
+        });
+        let applied = world.apply(Change::CreateNetwork(CreateNetwork {
+            id: name.into(),
+            spec,
+        }));
+        assert_eq!(applied.rejection, None);
+    }
+    // The subnet holds the gateway, two virtual IPs and three tasks.
+    for (name, replicas) in [("first", 3), ("second", 1)] {
+        let mut spec = service_spec(name, replicas);
+        let attach = |name: &str| NetworkAttachmentConfig {
+            target: name.into(),
+            ..Default::default()
+        };
+        spec.task.networks = ["small", "lan"].map(attach).into();
+        world.apply(Change::CreateService(CreateService {
+            id: name.into(),
+            spec,
+        }));
+        world.settle();
+    }
+    assert!(world.task("second.1").is_none());
+    world.apply(Change::RemoveService(RemoveService { id: "first".into() }));
+    world.settle();
+    assert_eq!(world.task("second.1").unwrap().status.state(), TaskState::Running);
+}
