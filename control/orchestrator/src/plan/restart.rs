@@ -42,8 +42,7 @@ pub fn is_lost(node: Option<&Node>) -> bool {
     node.is_none_or(|n| n.state() == NodeState::Down || n.spec.availability() == Availability::Drain)
 }
 
-/// Whether the restart policy allows replacing `task`, the newest task in `slot`. A completed job task is
-/// never replaced.
+/// Whether the restart policy allows replacing `task`, the newest task in `slot`.
 ///
 /// The limit on attempts applies only to tasks that ended by themselves. It does not apply if the node was
 /// drained, down or removed. Attempts are counted from the slot's history, separately for each version of the
@@ -54,7 +53,6 @@ pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
     match policy.map_or(RestartCondition::Any, RestartPolicy::condition) {
         RestartCondition::None => return false,
         RestartCondition::OnFailure if completed => return false,
-        _ if is_completed(task) => return false,
         _ => {}
     }
     let max_attempts = policy.map_or(0, |p| p.max_attempts);

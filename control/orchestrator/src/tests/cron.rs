@@ -176,3 +176,35 @@ fn a_run_that_keeps_failing_ends() {
         assert!(after.contains("#1 failed task: non-zero"), "{options}: {after}");
     }
 }
+
+#[test]
+fn a_service_runs_again_after_its_schedule_is_removed() {
+    let mut world = World::new();
+    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut spec = service_spec("job", 1);
+    spec.labels
+        .insert(SCHEDULE_LABEL.to_string(), "* * * * *".to_string());
+    world.apply(Change::CreateService(CreateService {
+        id: "job".into(),
+        spec,
+    }));
+    world.now = world.settle().expect("it has a next run");
+    world.settle();
+    world.report("job.1", TaskState::Complete);
+    world.settle();
+    world.now += SECOND;
+    world.apply(Change::UpdateService(UpdateService {
+        id: "job".into(),
+        version: world.state.services["job"].meta.version,
+        spec: service_spec("job", 1),
+        ..Default::default()
+    }));
+    world.settle();
+    world.now += 10 * SECOND;
+    world.settle();
+    let task = world.task("job.1").unwrap();
+    assert_eq!(
+        (task.status.state(), task.job_iteration),
+        (TaskState::Running, None)
+    );
+}
