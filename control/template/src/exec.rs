@@ -238,7 +238,7 @@ impl Executor<'_> {
             Term::Text(_) if str::from_utf8(&self.template[operand.source.clone()]).is_err() => {
                 return Err(self.fail(operand.at, &operand.source, "the quoted string is not UTF-8"));
             }
-            Term::Text(text) => Value::text(text),
+            Term::Text(text) => Value::Text(text.clone()),
             Term::Number(number) => Value::Number(*number),
             Term::Bool(on) => Value::Bool(*on),
             Term::Pipeline(inner) => self.pipeline(inner, dot)?,

@@ -2,6 +2,7 @@
 //! invalid characters, numbers and quotes, with errors such as "unclosed action".
 
 use std::ops::Range;
+use std::str::Chars;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Segment {
@@ -29,7 +30,7 @@ pub enum TokenKind {
     Variable(String),
     /// A keyword, a function name, `true` or `false`.
     Name(String),
-    Text(String),
+    Text(Vec<u8>),
     Number(i64),
     /// An operator or punctuation: `:=`, `=`, `|`, `,`, `(` or `)`.
     Punct(&'static str),
@@ -175,7 +176,9 @@ impl<'a> Lexer<'a> {
                 let end = self.rest()[1..].find('`');
                 let end = end.ok_or_else(|| self.error(from, "unterminated raw quoted string"))?;
                 self.at += end + 2;
-                Ok(TokenKind::Text(self.text[from + 1..self.at - 1].to_string()))
+                Ok(TokenKind::Text(
+                    self.text[from + 1..self.at - 1].replace('\r', "").into(),
+                ))
             }
             '.' | '$' => {
                 self.at += 1;
@@ -220,9 +223,12 @@ impl<'a> Lexer<'a> {
         self.at += end.unwrap_or(rest.len());
         let text = &self.text[from..self.at];
         let digits = text.trim_start_matches(['+', '-']).replace('_', "");
-        let value = match digits.strip_prefix("0x") {
-            Some(hex) => i64::from_str_radix(hex, 16),
-            None => digits.parse(),
+        let value = match digits.split_at_checked(2) {
+            Some(("0x" | "0X", rest)) => i64::from_str_radix(rest, 16),
+            Some(("0o" | "0O", rest)) => i64::from_str_radix(rest, 8),
+            Some(("0b" | "0B", rest)) => i64::from_str_radix(rest, 2),
+            _ if digits.starts_with('0') => i64::from_str_radix(&digits, 8),
+            _ => digits.parse(),
         };
         let value = value.map_err(|_| self.error(from, format!("bad number syntax: {text:?}")))?;
         Ok(TokenKind::Number(if text.starts_with('-') {
@@ -235,31 +241,32 @@ impl<'a> Lexer<'a> {
     /// Reads a quoted string or a character constant. A character constant becomes a number.
     fn quoted(&mut self, quote: char) -> Result<TokenKind, TemplateError> {
         let from = self.at;
-        let mut text = String::new();
-        let mut characters = self.rest().char_indices().skip(1);
-        while let Some((offset, c)) = characters.next() {
-            let c = match c {
+        let (mut text, mut codes) = (Vec::new(), Vec::new());
+        let mut characters = self.rest()[1..].chars();
+        while let Some(c) = characters.next() {
+            let unit = match c {
                 '\n' => break,
                 c if c == quote => {
-                    self.at += offset + 1;
-                    return match (quote, text.chars().next()) {
-                        ('\'', Some(c)) if text.chars().count() == 1 => {
-                            Ok(TokenKind::Number(i64::from(u32::from(c))))
-                        }
+                    self.at = self.text.len() - characters.as_str().len();
+                    return match (quote, &codes[..]) {
+                        ('\'', &[code]) => Ok(TokenKind::Number(i64::from(code))),
                         ('\'', _) => Err(self.error(from, "malformed character constant")),
                         _ => Ok(TokenKind::Text(text)),
                     };
                 }
-                '\\' => match characters.next() {
-                    Some((_, 'n')) => '\n',
-                    Some((_, 't')) => '\t',
-                    Some((_, 'r')) => '\r',
-                    Some((_, c @ ('\\' | '"' | '\''))) => c,
-                    _ => return Err(self.error(from, "invalid syntax")),
-                },
-                c => c,
+                '\\' => escape(&mut characters).ok_or_else(|| self.error(from, "invalid syntax"))?,
+                c => Unit::Character(c),
             };
-            text.push(c);
+            match unit {
+                Unit::Byte(byte) => {
+                    text.push(byte);
+                    codes.push(u32::from(byte));
+                }
+                Unit::Character(c) => {
+                    text.extend(c.encode_utf8(&mut [0; 4]).bytes());
+                    codes.push(u32::from(c));
+                }
+            }
         }
         let kind = if quote == '"' {
             "quoted string"
@@ -268,4 +275,28 @@ impl<'a> Lexer<'a> {
         };
         Err(self.error(from, format!("unterminated {kind}")))
     }
+}
+
+/// A part of a quoted string.
+enum Unit {
+    Byte(u8),
+    Character(char),
+}
+
+/// Reads what follows a backslash, like Go's `strconv.UnquoteChar`.
+fn escape(characters: &mut Chars) -> Option<Unit> {
+    let first = characters.next()?;
+    let mut digits = |count: u32, radix: u32| {
+        (0..count).try_fold(0, |value, _| {
+            Some(value * radix + characters.next()?.to_digit(radix)?)
+        })
+    };
+    Some(match first {
+        'x' => Unit::Byte(digits(2, 16)?.try_into().ok()?),
+        '0'..='7' => Unit::Byte((first.to_digit(8)? * 64 + digits(2, 8)?).try_into().ok()?),
+        'u' => Unit::Character(char::from_u32(digits(4, 16)?)?),
+        'U' => Unit::Character(char::from_u32(digits(8, 16)?)?),
+        '\\' | '"' | '\'' => Unit::Character(first),
+        _ => Unit::Byte(b"\x07\x08\x0c\n\r\t\x0b"["abfnrtv".find(first)?]),
+    })
 }

@@ -61,7 +61,7 @@ pub enum Term {
     Dot,
     Variable(String),
     Function(String),
-    Text(String),
+    Text(Vec<u8>),
     Number(i64),
     Bool(bool),
     Pipeline(Box<Pipeline>),

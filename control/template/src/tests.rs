@@ -69,6 +69,26 @@ fn bytes_that_are_not_utf8_pass_through() {
 }
 
 #[test]
+fn literals_have_the_syntax_of_go() {
+    for (template, expected) in [
+        (
+            "{{010}} {{-0o17}} {{0b11}} {{0X1f}} {{0}} {{1_0}}",
+            "8 -15 3 31 0 10",
+        ),
+        (
+            r#"{{"\x41\101\u00e9\xc3\xa9\U0001F600\a\v"}}"#,
+            "AAéé\u{1f600}\x07\x0b",
+        ),
+        (r#"{{'\xff'}} {{'\u00e9'}} {{len "\xff"}}"#, "255 233 1"),
+    ] {
+        assert_eq!(expanded(template, None).unwrap(), expected);
+    }
+    for literal in ["08", "0x", r#""\x4""#, r#""\400""#, r#""\ud800""#, r#""\q""#] {
+        expanded(&format!("{{{{{literal}}}}}"), None).unwrap_err();
+    }
+}
+
+#[test]
 fn a_small_template_cannot_take_much_memory() {
     assert_eq!(
         expanded(r#"{{printf "%70000d" 1 | len}}"#, None).unwrap(),
