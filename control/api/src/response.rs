@@ -105,7 +105,7 @@ impl From<ControlError> for ApiError {
             ControlError::NoLeader | ControlError::CutOff(_) | ControlError::Behind(_) => {
                 rpc_error(Code::Unknown, &error.to_string())
             }
-            ControlError::Timeout(_) => {
+            ControlError::Timeout(_) | ControlError::HungDisk(_) => {
                 internal(format!("rpc error: code = DeadlineExceeded desc = {error}"))
             }
             ControlError::Stopped | ControlError::Halted(_) => {

@@ -75,6 +75,8 @@ pub trait ManagerApi: Send + Sync + 'static {
     fn log_stats(&self) -> LogStats;
     /// A warning for users about this running manager, if any.
     fn notice(&self) -> Option<String>;
+    /// A message for users while this manager's disk hangs. Its state and its view of the others are then stale.
+    fn hung_disk(&self) -> Option<String>;
     /// Returns the address of another reachable manager that has a leader with a quorum, or is that leader.
     async fn find_peer_with_leader(&self) -> Option<String>;
     /// The latest result of [`Self::find_peer_with_leader`], which a manager repeats while it has no leader.
@@ -127,7 +129,8 @@ impl ManagerApi for LocalManager {
     }
 
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
-        self.proposer.propose(change).await
+        let result = self.proposer.propose(change).await;
+        result.map_err(|error| self.proposer.explain(error))
     }
 
     async fn propose_as_leader(&self, change: Change) -> Result<Applied, ControlError> {
@@ -135,7 +138,8 @@ impl ManagerApi for LocalManager {
     }
 
     async fn barrier(&self) -> Result<(), ControlError> {
-        self.proposer.barrier().await
+        let result = self.proposer.barrier().await;
+        result.map_err(|error| self.proposer.explain(error))
     }
 
     async fn node_log(&self, node_id: &NodeId, container_id: &str, query: &str) -> Result<NodeLog, LogError> {
@@ -174,6 +178,10 @@ impl ManagerApi for LocalManager {
 
     fn log_stats(&self) -> LogStats {
         self.group.log_stats()
+    }
+
+    fn hung_disk(&self) -> Option<String> {
+        self.proposer.hung_disk()
     }
 
     fn notice(&self) -> Option<String> {

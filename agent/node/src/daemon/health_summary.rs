@@ -58,9 +58,10 @@ pub async fn summarize(daemon: &Daemon, mut own: Vec<Finding>) -> Summary {
     let node_name = hostname(&channels).unwrap_or_else(|| node_id.to_string());
     let disk = fullest_disk(&disks(&daemon.context.host_context()).await);
     own.extend(disk.map(|disk| disk_finding(&node_name, &disk)));
-    // Ignore a manager that has stopped or was removed, because its state is stale.
+    // Ignore a manager that has stopped, was removed or waits for its disk, because its state is stale.
     let is_removed = node_problems::removal(&channels).is_some();
     let manager = (channels.manager()).filter(|manager| !is_removed && manager.halted().borrow().is_none());
+    let manager = manager.filter(|manager| manager.hung_disk().is_none());
     let state = manager.as_ref().map(|manager| manager.state().borrow().clone());
     // A manager has a new silence before its assignments do.
     let silences = match state.as_ref().and_then(|state| state.cluster.as_ref()) {

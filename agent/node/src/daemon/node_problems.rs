@@ -244,6 +244,10 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
         // The full or failing disk is already reported as a storage problem.
         return Vec::new();
     }
+    if let Some(text) = manager.hung_disk() {
+        let advice = Advice::new("look for errors of the disk", "dmesg --level err,warn");
+        return vec![Finding::error("storage", text, advice)];
+    }
     if let Some(reason) = &*manager.halted().borrow() {
         let text = ControlError::Halted(reason.clone()).to_string();
         return vec![Finding::error("manager", text, RECOVERY_REMEDY)];

@@ -328,6 +328,10 @@ impl ManagerApi for SwarmStub {
 
     fn add_peer_hint(&self, _address: &str) {}
 
+    fn hung_disk(&self) -> Option<String> {
+        None
+    }
+
     fn is_waiting_for_disk(&self) -> bool {
         false
     }

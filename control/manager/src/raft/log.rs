@@ -74,6 +74,7 @@ impl LogStore {
             pending: RwLock::new(BTreeMap::new()),
             committed: Mutex::new(None),
             tip: Mutex::new(None),
+            writing_since: Mutex::new(None),
             purged: Mutex::new(None),
             sizes: Mutex::default(),
             halt: Halt::default(),

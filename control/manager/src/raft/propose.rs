@@ -22,6 +22,7 @@ use super::quorum_check::{QUORUM_CHECK_TIMEOUT, reachable_for_removal};
 use super::request_ids::RequestIds;
 use super::state_machine::Raft;
 use super::timing::QUERY_TIMEOUT;
+use super::types::other_voters;
 use crate::rpc::channel::request_with_timeout;
 use crate::rpc::wire::ProposeRequest;
 
@@ -31,6 +32,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this long without a leader, new requests fail at once instead of waiting (swarmkit
 /// manager/state/raft, `lostQuorumTimeout`).
 const LOST_QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+/// The disk counts as hung while a write of the log takes longer than this.
+const HUNG_DISK_THRESHOLD: Duration = Duration::from_secs(10);
 pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The outcome of one write attempt.
@@ -65,6 +68,9 @@ pub enum ControlError {
     /// The outcome is unknown: the command may still be applied.
     #[error("the leader did not respond (after {0} ms): the change may still take effect")]
     Timeout(u64),
+    /// The outcome is unknown, as after a timeout. Holds the result of [`Proposer::hung_disk`].
+    #[error("{0}. A change may still take effect")]
+    HungDisk(String),
     #[error("this manager is shutting down")]
     Stopped,
     /// Every reachable manager lacks some committed changes, so no leader can be elected.
@@ -231,6 +237,30 @@ impl Proposer {
         let rollback = self.group.history().high_water_mark.rollback();
         let rollback = rollback.map(|rollback| rollback.message(self.group.history().last()));
         self.missing_changes().or(rollback)
+    }
+
+    /// Returns a message for users while this manager's disk hangs.
+    pub fn hung_disk(&self) -> Option<String> {
+        let duration = self.group.history().log.write_duration();
+        duration.filter(|duration| *duration > HUNG_DISK_THRESHOLD)?;
+        let others = other_voters(&self.group.membership(), self.group.raft_id());
+        let others = Vec::from_iter(others.into_values().map(|member| member.address));
+        let text = "the disk with this manager's state directory does not respond";
+        Some(match others.is_empty() {
+            true => text.to_string(),
+            false => format!("{text}: use another manager ({})", others.join(", ")),
+        })
+    }
+
+    /// Replaces an error that blames the leader or the network, if this manager's own disk hangs.
+    pub fn explain(&self, error: ControlError) -> ControlError {
+        match error {
+            ControlError::NoLeader
+            | ControlError::CutOff(_)
+            | ControlError::Behind(_)
+            | ControlError::Timeout(_) => self.hung_disk().map_or(error, ControlError::HungDisk),
+            _ => error,
+        }
     }
 
     /// Fails at once if a request cannot succeed, because this manager has halted or lacks committed changes.

@@ -106,6 +106,8 @@ pub(super) struct Shared {
     /// The last entry that was purged, whether or not the purge is on disk.
     pub(super) purged: Mutex<Option<LogId>>,
     pub(super) sizes: Mutex<Sizes>,
+    /// When the write that is in progress began.
+    pub(super) writing_since: Mutex<Option<tokio::time::Instant>>,
     /// Stops the manager when a write fails.
     pub(super) halt: Halt,
     #[cfg(test)]

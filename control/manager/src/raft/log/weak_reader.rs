@@ -24,6 +24,15 @@ impl WeakLogReader {
         self.0.upgrade().expect("the store is open").delay.set(delay);
     }
 
+    /// For how long the current write has been waiting for the disk.
+    pub fn write_duration(&self) -> Option<std::time::Duration> {
+        self.0
+            .upgrade()?
+            .writing_since
+            .lock()
+            .map(|since| since.elapsed())
+    }
+
     /// The last entry that was appended.
     pub fn tip(&self) -> Option<LogId> {
         *self.0.upgrade()?.tip.lock()

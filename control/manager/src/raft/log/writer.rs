@@ -10,6 +10,7 @@ use openraft::storage::IOFlushed;
 use prost::Message;
 use redb::WriteTransaction;
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 use super::LogError;
 use super::tables::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database_error};
@@ -95,9 +96,12 @@ fn run(shared: &Shared, operations: &Receiver<Op>, commits: &watch::Sender<()>) 
         }
         let commit_moved = committed != written_commit;
         if !batch.is_empty() || commit_moved {
+            *shared.writing_since.lock() = Some(Instant::now());
             #[cfg(test)]
             shared.delay.wait();
-            if let Err(error) = commit(shared, &batch, committed) {
+            let written = commit(shared, &batch, committed);
+            *shared.writing_since.lock() = None;
+            if let Err(error) = written {
                 // The disk's contents are now unknown, and acknowledging or retrying could lose acknowledged
                 // writes. The store must be reopened and checked. Waiting callers notice that this thread has
                 // ended.

@@ -89,8 +89,15 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     nodes[2].write("after").await.unwrap();
     // The write was on its way to the old leader. The new leader applies it, unless it has timed out.
     println!("the write that waited: {:?}", write.await.unwrap());
+    let refused = nodes[0].write("refused").await;
+    let other = nodes[1].listen.to_string();
+    assert!(
+        matches!(&refused, Err(ControlError::HungDisk(text)) if text.contains(&other)),
+        "{refused:?}"
+    );
     slow_disks(&nodes, Duration::ZERO).await;
     until("the old leader follows", || nodes[0].has("after")).await;
+    assert_eq!(nodes[0].running.manager.hung_disk(), None);
     stop_all(nodes).await;
 }
 
