@@ -4,7 +4,7 @@
 //! (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
-//! One more stops in the middle of an upgrade (`unpacked_package.rs`).
+//! One more stops in the middle of an upgrade (`unpacked_package.rs`), and one stops Docker (`docker_stop.rs`).
 //! In a virtual machine, two machines migrate with Docker's routing mesh and an encrypted network
 //! (`migrate_routing_mesh.rs`).
 //!
@@ -13,6 +13,7 @@
 //! release exists, `SKEP_PACKAGE_RELEASED` names its package, and `release_upgrade.rs` runs last.
 
 mod apt_repository;
+mod docker_stop;
 mod firewall;
 mod getting_started;
 mod inventory;
@@ -88,6 +89,7 @@ fn run_main_suite() -> ExitCode {
                     &[getting_started::TESTS, recovery::TESTS].concat(),
                 ),
                 suite::run(|| boot(&[0]), unpacked_package::TESTS),
+                suite::run(|| docker_stop::build_fixture(boot(&[0])?), docker_stop::TESTS),
             ])
         });
         let hosts = scope.spawn(|| {
