@@ -5,6 +5,7 @@
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
 //! One more stops in the middle of an upgrade (`unpacked_package.rs`), and one stops Docker (`docker_stop.rs`).
+//! `maintenance.rs` then compares routine maintenance with Docker Swarm.
 //! In a virtual machine, two machines migrate with Docker's routing mesh and an encrypted network
 //! (`migrate_routing_mesh.rs`).
 //!
@@ -17,6 +18,7 @@ mod docker_stop;
 mod firewall;
 mod getting_started;
 mod inventory;
+mod maintenance;
 mod migrate_by_hand;
 mod migrate_multi_host;
 mod migrate_routing_mesh;
@@ -90,6 +92,7 @@ fn run_main_suite() -> ExitCode {
                 ),
                 suite::run(|| boot(&[0]), unpacked_package::TESTS),
                 suite::run(|| docker_stop::build_fixture(boot(&[0])?), docker_stop::TESTS),
+                suite::run_without_fixture(maintenance::TESTS),
             ])
         });
         let hosts = scope.spawn(|| {
