@@ -104,10 +104,21 @@ fn run_last_resort(node: &impl Host, object: &str, first_command: &str) -> Resul
 pub fn wait_until_healthy(node: &impl Host) -> Result<()> {
     until("a healthy status", TIMEOUT, || {
         let status = status(node)?;
-        ensure!(status["health"] == "healthy", "{}", status["findings"]);
+        let is_healthy = status["health"] == "healthy" || lacks_only_memory_controller(node, &status)?;
+        ensure!(is_healthy, "{}", status["findings"]);
         Ok(Some(()))
     })?;
     Ok(())
+}
+
+/// The tests do not require the memory controller. On a machine without it, each node rightly warns.
+fn lacks_only_memory_controller(node: &impl Host, status: &Value) -> Result<bool> {
+    let findings = status["findings"]
+        .as_array()
+        .context("the status has no findings")?;
+    Ok(!findings.is_empty()
+        && findings.iter().all(|finding| finding["id"] == "docker-memory")
+        && node.docker_ok(&["info", "--format", "{{.MemoryLimit}}"])? == "false")
 }
 
 fn status(node: &impl Host) -> Result<Value> {

@@ -79,7 +79,10 @@ fn may_dump(node: &Node) -> Result<()> {
         Command::new("prlimit").args(["--pid", &pid, "--core=unlimited"]),
         Duration::from_secs(10),
     )?;
-    lifted.ok()?;
+    // sudo sets the hard limit to 0, and root cannot raise it without CAP_SYS_RESOURCE.
+    if !lifted.success() {
+        return skep_tests::suite::skip("the check for core dumps", lifted.stderr.trim());
+    }
     let other = format!("sh -c 'cd / && ulimit -c unlimited && kill -ABRT $$'; {CORES}");
     if !node.exec(&["sh", "-c", &other])?.stdout.contains("/core") {
         skep_tests::suite::skip("the check for core dumps", "needs kernel.core_pattern=core")?;
