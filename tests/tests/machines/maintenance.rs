@@ -43,11 +43,8 @@ const ROWS: &[Row] = &[
     }),
     ("reboot", 2, |side| side.worker().reboot()),
     ("cut the worker from the leader", 2, |side| {
-        side.observe_with_rule(&format!(
-            "-s {} -d {}",
-            side.worker().address(),
-            side.manager().address()
-        ))
+        let filter = format!("-s {} -d {}", side.worker().address(), side.manager().address());
+        side.observe_with_rule(&filter, Side::log_request)
     }),
     ("enable ufw", 2, enable_ufw),
     ("remove a service while its node is away", 1, |side| {
@@ -110,7 +107,8 @@ fn run(is_skep: bool) -> Result<()> {
 fn enable_ufw(side: &Side) -> Result<()> {
     side.manager().sh("docker node promote machine3")?;
     wait_for(side.worker(), "docker node ls | grep 'machine3.*Reachable'")?;
-    let observed = side.observe_with_rule("! -i lo --syn");
+    // Logs need a new connection, in Swarm too.
+    let observed = side.observe_with_rule("! -i lo --syn", |_| Ok(()));
     wait_for(side.manager(), "docker node demote machine3")?;
     wait_for(side.worker(), "docker info | grep 'Is Manager: false'")?;
     observed
@@ -161,8 +159,8 @@ impl Side {
         work().and(iptables("-D"))
     }
 
-    /// The leader, the nodes and the tasks must stay as they are while the rule is in force.
-    fn observe_with_rule(&self, filter: &str) -> Result<()> {
+    /// The leader, the nodes and the tasks must stay as they are while the rule is in force, and `check` must pass.
+    fn observe_with_rule(&self, filter: &str, check: fn(&Side) -> Result<()>) -> Result<()> {
         let state = || {
             self.manager()
                 .sh("docker node ls; docker service ps --quiet --filter desired-state=running db web")
@@ -172,11 +170,7 @@ impl Side {
             std::thread::sleep(OBSERVATION_TIME);
             let after = state()?;
             ensure!(after == before, "before:\n{before}\nafter:\n{after}");
-            println!(
-                "    logs work under the rule {filter}: {}",
-                self.log_request().is_ok()
-            );
-            Ok(())
+            check(self)
         })
     }
 

@@ -4,9 +4,11 @@
 //!
 //! Channels connect on demand, present this node's certificate, and accept only the expected manager.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select, select_ok};
 use hyper_util::rt::TokioIo;
 use rand::seq::SliceRandom;
 use rustls::ClientConfig;
@@ -14,6 +16,7 @@ use rustls::pki_types::ServerName;
 use skep_model::{CertClaims, Managers, Roster};
 use skep_orchestrator::authorization::{Denied, check_manager};
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -29,6 +32,8 @@ use crate::clock::Clock;
 
 /// Timeout for the TCP and TLS handshakes together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// With [`Route::Any`], the relays are tried after the manager's host has not responded for this long.
+const FALLBACK_DELAY: Duration = Duration::from_secs(1);
 /// The interval between HTTP/2 pings. A peer that disappears silently is detected after this interval plus
 /// [`KEEPALIVE_TIMEOUT`].
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -152,6 +157,16 @@ pub enum Kind {
     Session,
 }
 
+/// How a connection reaches its manager. `server/relay.rs` describes relays.
+#[derive(Clone)]
+enum Route {
+    Direct,
+    /// Through the manager at this address.
+    Relay(String),
+    /// Directly, or else through one of the managers at these addresses.
+    Any(Vec<String>),
+}
+
 /// Creates gRPC channels to managers.
 #[derive(Clone)]
 pub struct Dialer {
@@ -160,8 +175,7 @@ pub struct Dialer {
     kind: Kind,
     overrides: Arc<AddressOverrides>,
     last_read: Option<LastRead>,
-    /// The address of the manager that relays the connections to the leader.
-    relay: Option<String>,
+    route: Route,
 }
 
 impl Dialer {
@@ -172,7 +186,7 @@ impl Dialer {
             kind: Kind::Calls,
             overrides: Arc::default(),
             last_read: None,
-            relay: None,
+            route: Route::Direct,
         }
     }
 
@@ -205,7 +219,15 @@ impl Dialer {
     /// With `relay`, connections pass through the manager at that address, and end at its leader.
     pub fn with_relay(&self, relay: Option<&str>) -> Dialer {
         Dialer {
-            relay: relay.map(str::to_string),
+            route: relay.map_or(Route::Direct, |relay| Route::Relay(relay.to_string())),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a dialer that connects through one of `relays` if it cannot reach a manager's port.
+    pub fn with_fallback(&self, relays: Vec<String>) -> Dialer {
+        Dialer {
+            route: Route::Any(relays),
             ..self.clone()
         }
     }
@@ -244,14 +266,14 @@ impl Dialer {
 
     /// How long to wait for a new connection, including the peer's part of the TLS handshake.
     fn dial_timeout(&self) -> Duration {
-        if self.kind == Kind::Session {
-            SESSION_TIMEOUT
-        } else {
-            CONNECT_TIMEOUT
+        match (self.kind, &self.route) {
+            (Kind::Session, _) => SESSION_TIMEOUT,
+            (_, Route::Any(_)) => FALLBACK_DELAY + CONNECT_TIMEOUT,
+            _ => CONNECT_TIMEOUT,
         }
     }
 
-    /// Opens a connection to the leader, on which this manager relays a node's connection.
+    /// Opens a connection to another manager, on which this manager relays a node's connection.
     pub async fn dial_relayed(&self, address: &str, name: &str) -> Result<impl Duplex + use<>, DialError> {
         let dialer = self.with_kind(Kind::Session);
         dialer.dial(address, name, Some(tls::RELAYED_ALPN)).await
@@ -267,14 +289,10 @@ impl Dialer {
         let address = self.overrides.resolve(name, address);
         let address = self.trust.dial_address(&address);
         let connecting = async {
-            let stream: ByteStream = match &self.relay {
-                None => Box::new(self.connect(address).await?),
-                Some(relay) => {
-                    let relay = self.trust.dial_address(relay);
-                    let stream = Box::new(self.connect(relay).await?);
-                    self.handshake(stream, relay, ANY_MANAGER, Some(tls::RELAY_ALPN))
-                        .await?
-                }
+            let stream: ByteStream = match &self.route {
+                Route::Relay(relay) => self.connect_relay(relay, name).await?,
+                Route::Any(relays) if !relays.is_empty() => self.connect_any(address, relays, name).await?,
+                Route::Any(_) | Route::Direct => Box::new(self.connect(address).await?),
             };
             self.handshake(stream, address, name, alpn).await
         };
@@ -282,6 +300,52 @@ impl Dialer {
         let stream = tokio::time::timeout(self.dial_timeout(), connecting).await;
         let stream = stream.map_err(|_| timed_out(address))??;
         Ok(Closable::new(stream, token, Peer::default()).with_last_read(self.last_read.clone()))
+    }
+
+    /// Returns the error of the direct connection if the relays fail too. `relays` must not be empty.
+    async fn connect_any(
+        &self,
+        address: &str,
+        relays: &[String],
+        name: &str,
+    ) -> Result<ByteStream, DialError> {
+        let mut relayed = pin!(async {
+            tokio::time::sleep(FALLBACK_DELAY).await;
+            let attempts = Vec::from_iter(
+                relays
+                    .iter()
+                    .map(|relay| Box::pin(self.connect_relay(relay, name))),
+            );
+            select_ok(attempts).await.map(|(stream, _)| stream)
+        });
+        match select(pin!(self.connect(address)), &mut relayed).await {
+            Either::Left((Ok(stream), _)) => Ok(Box::new(stream)),
+            Either::Left((Err(error), relayed)) => relayed.await.or(Err(error)),
+            Either::Right((Ok(stream), _)) => Ok(stream),
+            Either::Right((Err(_), direct)) => Ok(Box::new(direct.await?)),
+        }
+    }
+
+    /// Asks the manager at `relay` for a connection to the manager `name`. Returns when that is open.
+    async fn connect_relay(&self, relay: &str, name: &str) -> Result<ByteStream, DialError> {
+        let relay = self.trust.dial_address(relay);
+        let stream = Box::new(self.connect(relay).await?);
+        let mut stream = self
+            .handshake(stream, relay, ANY_MANAGER, Some(tls::RELAY_ALPN))
+            .await?;
+        let request = async {
+            stream
+                .write_u8(name.len().try_into().map_err(std::io::Error::other)?)
+                .await?;
+            stream.write_all(name.as_bytes()).await?;
+            stream.flush().await?;
+            stream.read_u8().await
+        };
+        request.await.map_err(|source| DialError::Connect {
+            address: format!("{name} through {relay}"),
+            source,
+        })?;
+        Ok(stream)
     }
 
     async fn connect(&self, address: &str) -> Result<TcpStream, DialError> {

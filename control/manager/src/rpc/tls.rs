@@ -25,9 +25,9 @@ use crate::ca::subject::parse_claims;
 /// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated
 /// thread.
 pub const HEARTBEAT_ALPN: &[u8] = b"skep-heartbeats";
-/// The ALPN protocol with which a node asks a manager to relay a connection to the leader.
+/// The ALPN protocol with which a node asks a manager to relay a connection to another manager.
 pub const RELAY_ALPN: &[u8] = b"skep-relay";
-/// The ALPN protocol with which that manager connects to the leader (`server/relay.rs`).
+/// The ALPN protocol with which that manager connects to the other one (`server/relay.rs`).
 pub const RELAYED_ALPN: &[u8] = b"skep-relayed";
 
 #[derive(Debug, thiserror::Error)]

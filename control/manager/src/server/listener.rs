@@ -149,8 +149,8 @@ impl Servers {
                 let stream = Closable::new(stream, token, peer);
                 let server_state = server_state.clone();
                 tokio::spawn(async move {
-                    if let Err(error) = relay::to_leader(&server_state, stream, &claims, source).await {
-                        tracing::debug!(%source, error = %chain(&error), "a relay to the leader ended");
+                    if let Err(error) = relay::run(&server_state, stream, &claims, source).await {
+                        tracing::debug!(%source, error = %chain(&error), "a relay ended");
                     }
                 });
                 true

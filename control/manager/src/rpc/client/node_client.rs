@@ -343,9 +343,11 @@ impl NodeClient {
         open.await
     }
 
-    /// Returns a dedicated channel to one manager.
+    /// Returns a dedicated channel to one manager. If only that manager will do, the others may relay it.
     fn manager_channel(&self, address: &str, manager_id: &str) -> Result<Channel, ClientError> {
-        let channel = self.dialer.channel(address, manager_id);
+        let mut relays = self.credentials.shuffled_managers();
+        relays.retain(|relay| relay != address && manager_id != ANY_MANAGER);
+        let channel = self.dialer.with_fallback(relays).channel(address, manager_id);
         channel.map_err(|error| ClientError::Unreachable {
             last: error.to_string(),
         })

@@ -341,6 +341,44 @@ async fn a_node_that_cannot_reach_the_leader_connects_through_a_follower() {
 }
 
 #[skep_sim_kernel::test]
+async fn logs_reach_a_manager_that_the_node_cannot_dial() {
+    let [one, two, three] = three_managers().await;
+    let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+    let joined = joined.unwrap();
+    let mut session = open_session(&joined.identity, joined.managers.addresses.clone());
+    next_assignments(&mut session).await;
+    // The logs stay open, and are more than a node's sessions may be.
+    let mut open = Vec::new();
+    for reader in [&one, &two].into_iter().cycle().take(20) {
+        let relays = vec![free_address().to_string(), three.listen.to_string()];
+        let mut credentials = credentials(&joined.identity, relays);
+        credentials.local_manager = Some((reader.listen.to_string(), free_address().to_string()));
+        let (sender, chunks) = mpsc::channel(2);
+        let node = async {
+            let request = loop {
+                if let SessionEvent::Log(request) = next(&mut session).await {
+                    break request;
+                }
+            };
+            for data in ["", "a line"] {
+                let (id, data, failure) = (request.id.clone(), data.into(), String::new());
+                sender.send(crate::LogChunk { id, data, failure }).await.unwrap();
+            }
+            tokio::spawn(async move { NodeClient::new(credentials).publish_log(&request, chunks).await });
+        };
+        let log = reader
+            .running
+            .manager
+            .node_log(&joined.identity.node_id, "web", "");
+        let mut log = tokio::join!(log, node).0.unwrap();
+        assert_eq!(log.recv().await, Some(Ok("a line".into())));
+        open.push((log, sender));
+    }
+    drop(open);
+    stop_all([one, two, three]).await;
+}
+
+#[skep_sim_kernel::test]
 async fn a_node_waits_only_once_for_a_leader_that_drops_its_connections() {
     let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
