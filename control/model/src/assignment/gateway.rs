@@ -109,6 +109,9 @@ pub struct HostTask {
     /// The address of the task's node.
     #[prost(message, required, tag = "3")]
     pub address: Address,
+    /// See [`crate::NodeDescription::is_engine_down`].
+    #[prost(bool, tag = "4")]
+    pub is_engine_down: bool,
 }
 
 /// A certificate with its key. Like secrets, it is never written to disk on a node.

@@ -34,6 +34,7 @@ use self::entry::ips;
 pub(crate) use self::entry::key;
 use crate::core::constants::DNS_PORT;
 use crate::core::endpoint::Endpoints;
+use crate::peers::core::health::EngineOutage;
 use crate::policy::core::rules::{self, Isolation};
 
 /// Docker's embedded resolver, in each container that is on a user-defined network.
@@ -310,9 +311,13 @@ fn audiences<'a>(
 
 fn add_service(zone: &mut Zone, service: &ServiceAssignment, tasks: &[&EndpointAssignment]) {
     let vips = ips(&service.vips);
+    let serving = tasks.iter().filter(|task| !task.draining);
+    let outage = EngineOutage::among(serving.map(|task| task.is_engine_down));
+    let mut backends = tasks.to_vec();
+    backends.retain(|task| !(task.is_engine_down && outage.avoids_affected()));
     for name in std::iter::once(&service.name).chain(&service.aliases) {
         if vips.is_empty() {
-            add_endpoints(zone, name, tasks);
+            add_endpoints(zone, name, &backends);
         } else {
             add_name(zone, name, &vips);
         }

@@ -17,7 +17,7 @@ use skep_routing::feed::{Backend, Certificate, Challenge, DenyUpdate, ExposedSer
 use crate::access::core::deny_list::DenyRules;
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::overlay::core::backends::Backends;
-use crate::peers::core::health::NodeHealth;
+use crate::peers::core::health::{EngineOutage, NodeHealth};
 
 /// Everything that the agent sends to the gateway: the configuration and the deny list. Each gateway process
 /// gets the complete deny list once, and then only its changes.
@@ -225,7 +225,9 @@ fn host_backends(on_host: &HostNetworkBackends, health: &NodeHealth) -> Vec<Back
     let reachable = running.filter(|task| {
         health.is_alive(task.node_index) || (!has_live_task && health.silent.contains(&task.node_index))
     });
-    let tasks = reachable.map(|task| Backend {
+    let outage = EngineOutage::among(reachable.clone().map(|task| task.is_engine_down));
+    let chosen = reachable.filter(|task| !(task.is_engine_down && outage.avoids_affected()));
+    let tasks = chosen.map(|task| Backend {
         task_id: task.task_id.to_string(),
         address: task.address.ip(),
     });
@@ -322,6 +324,32 @@ mod tests {
         let tasks: Vec<&str> = service.tasks.iter().map(|task| task.task_id.as_str()).collect();
         assert_eq!(tasks, ["web.1"]);
         assert_eq!(feed.settings["skep.gateway.email"], "ops@example.com");
+    }
+
+    #[test]
+    fn tasks_without_an_engine_get_requests_only_as_a_last_resort() {
+        for (affected, expected) in [([true, false], 1), ([true, true], 2)] {
+            let mut items = items();
+            let mut on_host = HostNetworkBackends::default();
+            for (endpoint, is_engine_down) in items.endpoints.values_mut().zip(affected) {
+                (endpoint.draining, endpoint.is_engine_down) = (false, is_engine_down);
+                on_host.tasks.push(HostTask {
+                    task_id: endpoint.id.as_str().into(),
+                    node_index: endpoint.node_index,
+                    address: endpoint.addresses[0],
+                    is_engine_down,
+                });
+            }
+            for on_host in [None, Some(on_host)] {
+                items.exposed.values_mut().next().unwrap().on_host = on_host;
+                let feed = config_for(&items, &connected_endpoints()).unwrap();
+                let tasks = &feed.services[0].tasks;
+                assert_eq!(
+                    (tasks.len(), tasks.last().unwrap().task_id.as_str()),
+                    (expected, "web.2")
+                );
+            }
+        }
     }
 
     /// Packets to a network that the container is not on yet would leave the node.

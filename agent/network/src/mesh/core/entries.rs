@@ -107,13 +107,10 @@ fn published_tasks(
         !inputs.health.is_withdrawn(task.node_index, &task.task_id)
             && (published.mode() != IngressMode::Local || task.node_index == inputs.health.self_index)
     });
-    let mut outage = EngineOutage::default();
-    for task in eligible
+    let serving = eligible
         .clone()
-        .filter(|task| !task.draining && inputs.health.is_alive(task.node_index))
-    {
-        outage.count(task.is_engine_down);
-    }
+        .filter(|task| !task.draining && inputs.health.is_alive(task.node_index));
+    let outage = EngineOutage::among(serving.map(|task| task.is_engine_down));
     let tasks = eligible.filter_map(|task| {
         Some(PublishedTask {
             task_hash: task_hash(&task.task_id),

@@ -5,8 +5,8 @@
 //! whose agent is down or unreachable, but whose tasks may still run. If it has none of those either, its
 //! virtual IP leads to the starting tasks that DNS already has.
 //!
-//! Virtual IPs and the gateway also avoid tasks whose Docker Engine is down. DNS keeps them, because the members
-//! of a cluster find each other there.
+//! Virtual IPs and the gateway also avoid tasks whose Docker Engine is down. `tasks.NAME` keeps them, because the
+//! members of a cluster find each other there.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

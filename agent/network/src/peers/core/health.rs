@@ -52,6 +52,13 @@ pub struct EngineOutage {
 }
 
 impl EngineOutage {
+    /// Counts each item. See [`Self::count`].
+    pub fn among(tasks: impl Iterator<Item = bool>) -> EngineOutage {
+        let mut outage = EngineOutage::default();
+        tasks.for_each(|is_engine_down| outage.count(is_engine_down));
+        outage
+    }
+
     /// Call it for each task that is reachable and not draining.
     pub fn count(&mut self, is_engine_down: bool) {
         self.affected += usize::from(is_engine_down);

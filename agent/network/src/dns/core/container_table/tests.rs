@@ -119,6 +119,20 @@ fn app() -> Assignments {
 }
 
 #[test]
+fn only_the_tasks_name_keeps_a_task_without_an_engine() {
+    let both = ["10.0.1.6", "10.0.1.7"];
+    for (affected, expected) in [(&["d1"][..], &both[1..]), (&["d1", "d2"], &both)] {
+        let mut assignments = app();
+        for endpoint in assignments.endpoints.values_mut() {
+            endpoint.is_engine_down = affected.contains(&endpoint.id.as_str());
+        }
+        let table = table(&assignments, &BTreeMap::new());
+        assert_eq!(resolve(&table, "10.0.1.9", "shop_db"), set(expected));
+        assert_eq!(resolve(&table, "10.0.1.9", "tasks.shop_db"), set(&both));
+    }
+}
+
+#[test]
 fn a_task_of_a_removed_service_resolves_what_its_rules_allow() {
     let workload = WorkloadAssignment {
         name: "shop_web".into(),
