@@ -38,10 +38,14 @@ pub use info::EngineInfo;
 
 /// The name of Skep's network driver, and of the driver's socket.
 pub const DRIVER: &str = "skep";
-/// Timeout of read-only calls. It doubles after each timeout, so that a retry succeeds if the Engine is only
-/// slow. It shrinks again when the Engine lists the tasks' containers quickly.
+/// Timeout of the queries that concern the whole Engine, such as lists. It doubles after each timeout, so that a
+/// retry succeeds if the Engine is only slow. It shrinks again when the Engine lists the tasks' containers
+/// quickly.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_READ_TIMEOUT: Duration = Duration::from_secs(40);
+/// Timeout of the inspection of one container or image. It is fixed, because an object that hangs says nothing
+/// about the others.
+const INSPECT_TIMEOUT: Duration = MAX_READ_TIMEOUT;
 /// Timeout of calls such as start and remove, which involve the network driver and the disk.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the connection of a container's create or start stays open. Newer Engines cancel the call when
@@ -137,7 +141,7 @@ impl Engine {
             .map_err(|source| engine_error(operation, object, source))
     }
 
-    /// Awaits a read-only call.
+    /// Awaits a query that concerns the whole Engine.
     async fn read<T>(
         &self,
         operation: &'static str,
@@ -152,7 +156,7 @@ impl Engine {
         result
     }
 
-    /// Gives the next read-only calls twice the time that a call has taken.
+    /// Gives the next such queries twice the time that a call has taken.
     fn adapt_read_timeout(&self, took: Duration) {
         *self.read_timeout.lock() = (took * 2).clamp(READ_TIMEOUT, MAX_READ_TIMEOUT);
     }
@@ -296,6 +300,21 @@ mod tests {
         let mut closed = std::pin::pin!(tokio::io::copy(&mut stream, &mut sink));
         timeout(WRITE_TIMEOUT, &mut closed).await.unwrap_err();
         timeout(MAX_CALL_TIME, closed).await.unwrap().unwrap();
+    }
+
+    #[skep_sim_kernel::test]
+    async fn a_hung_inspection_changes_no_other_timeout() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("engine.sock");
+        let _listener = UnixListener::bind(&socket).unwrap();
+        let engine = Engine::new(socket);
+        engine.inspect("web").await.unwrap_err();
+        engine.has_image("web").await.unwrap_err();
+        let listed = engine.list_task_containers().await;
+        assert!(
+            matches!(listed, Err(EngineError::Timeout { seconds: 10, .. })),
+            "{listed:?}"
+        );
     }
 
     #[tokio::test]

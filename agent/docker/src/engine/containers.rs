@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use super::create::{self, CreateParams, label};
 use super::{
-    Engine, EngineError, MAX_CALL_TIME, WRITE_TIMEOUT, container_state, if_exists, ignore_not_found,
-    with_timeout,
+    Engine, EngineError, INSPECT_TIMEOUT, MAX_CALL_TIME, WRITE_TIMEOUT, container_state, if_exists,
+    ignore_not_found, with_timeout,
 };
 use crate::core::container::Container;
 
@@ -86,7 +86,7 @@ impl Engine {
 
     pub async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, EngineError> {
         let docker = self.client("inspect", id)?;
-        self.read("inspect", id, docker.inspect_container(id, None)).await
+        with_timeout("inspect", id, INSPECT_TIMEOUT, docker.inspect_container(id, None)).await
     }
 
     /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries

@@ -12,7 +12,7 @@ use bollard::auth::DockerCredentials;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures_util::StreamExt;
 
-use super::{Engine, EngineError, engine_error, if_exists};
+use super::{Engine, EngineError, INSPECT_TIMEOUT, engine_error, if_exists, with_timeout};
 
 /// Whether the name identifies the image's content, by digest or image id.
 pub fn is_pinned(image: &str) -> bool {
@@ -22,9 +22,13 @@ pub fn is_pinned(image: &str) -> bool {
 impl Engine {
     pub async fn has_image(&self, image: &str) -> Result<bool, EngineError> {
         let docker = self.client("inspect image", image)?;
-        let inspected = self
-            .read("inspect image", image, docker.inspect_image(image))
-            .await;
+        let inspected = with_timeout(
+            "inspect image",
+            image,
+            INSPECT_TIMEOUT,
+            docker.inspect_image(image),
+        )
+        .await;
         Ok(if_exists(inspected)?.is_some())
     }
 
