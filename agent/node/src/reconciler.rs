@@ -19,7 +19,6 @@ use std::time::Duration;
 use skep_common::FileError;
 use skep_common::backoff::Backoff;
 use skep_docker::core::container::Phase;
-use skep_docker::core::engine_version::{self, Unsupported};
 use skep_docker::engine::shared_pulls::Pulls;
 use skep_docker::engine::{Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
@@ -96,8 +95,6 @@ struct Reconciler {
     file_scan: JoinSet<Result<BTreeSet<TaskId>, FileError>>,
     /// Whether local networks may have become unused.
     needs_network_cleanup: bool,
-    /// How many periodic lists have succeeded since a stop of Docker was announced.
-    lists_since_docker_stop: u32,
 }
 
 /// How many containers are created or started at a time. Each keeps about one core busy, and a large service
@@ -164,7 +161,6 @@ impl Reconciler {
             tasks_with_files: BTreeSet::new(),
             file_scan: JoinSet::new(),
             needs_network_cleanup: true,
-            lists_since_docker_stop: 0,
         }
     }
 
@@ -174,7 +170,6 @@ impl Reconciler {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
-                    self.report_engine_response();
                     let error = self.run_connected(events).await;
                     self.supervisor.engine_lost();
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
@@ -183,22 +178,6 @@ impl Reconciler {
             }
             let delay = tokio::time::sleep(backoff.next(rand::random()));
             self.supervisor.during(&mut self.observed, delay).await;
-        }
-    }
-
-    fn report_engine_response(&mut self) {
-        self.lists_since_docker_stop = 0;
-        let defect = self.engine_defect();
-        let reporter = &self.worker.channels.reporter;
-        reporter.update(|self_report| self_report.record_engine_response(defect));
-    }
-
-    /// The node's problem if its tasks would crash the Engine. The node then gets no new tasks.
-    fn engine_defect(&self) -> Option<String> {
-        let description = self.worker.channels.description.borrow();
-        match engine_version::check(&description.as_ref()?.engine_version) {
-            Err(defect @ Unsupported::Crashes(_)) => Some(defect.to_string()),
-            Ok(()) | Err(Unsupported::TooOld(_)) => None,
         }
     }
 

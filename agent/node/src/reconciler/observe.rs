@@ -29,18 +29,7 @@ impl Reconciler {
             self.supervisor.during(&mut self.observed, query).await?;
         }
         self.list_containers().await?;
-        // dockerd closes its socket when it begins to stop. If it keeps responding, the announcement was stale.
-        let is_stopped = self
-            .worker
-            .channels
-            .reporter
-            .subscribe()
-            .borrow()
-            .is_docker_stopped;
-        self.lists_since_docker_stop += u32::from(is_stopped);
-        if self.lists_since_docker_stop > 2 {
-            self.report_engine_response();
-        }
+        self.supervisor.engine_relisted();
         Ok(())
     }
 

@@ -1,5 +1,6 @@
-//! Looks after the containers' processes while the reconciler waits for the Engine, and finds the exits that
-//! the Engine misses. `core/engine_outage.rs` has the rules.
+//! Keeps the Engine's state: it responds, is lost, or is being stopped. Looks after the containers' processes while
+//! the reconciler waits for the Engine, and finds the exits that the Engine misses. `core/engine_outage.rs` has the
+//! rules.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use skep_common::blocking::blocking;
 use skep_docker::core::container::{Container, Phase};
+use skep_docker::core::engine_version::{self, Unsupported};
 use skep_host::error_format::chain;
 use skep_manager::Clock;
 use tokio::task::spawn_blocking;
@@ -26,6 +28,8 @@ pub struct Supervisor {
     /// Since when the Engine is lost. `None` while it responds.
     lost_at: Option<Instant>,
     has_listed: bool,
+    /// How many periodic lists have succeeded since a stop of Docker was announced.
+    lists_since_docker_stop: u32,
     /// Whether the processes that an earlier agent has stored were read.
     has_loaded: bool,
     /// The main processes of the running containers, by container id.
@@ -43,6 +47,7 @@ impl Supervisor {
             worker,
             lost_at: Some(Instant::now()),
             has_listed: false,
+            lists_since_docker_stop: 0,
             has_loaded: false,
             processes: BTreeMap::new(),
             missed_exits: BTreeMap::new(),
@@ -88,6 +93,33 @@ impl Supervisor {
         self.lost_at = None;
         self.has_listed = true;
         self.stops.clear();
+        self.report_engine_response();
+    }
+
+    /// Counts a periodic list. dockerd closes its socket when it begins to stop. If it keeps responding, the
+    /// announcement of its stop was stale.
+    pub fn engine_relisted(&mut self) {
+        let self_report = self.worker.channels.reporter.subscribe();
+        self.lists_since_docker_stop += u32::from(self_report.borrow().is_docker_stopped);
+        if self.lists_since_docker_stop > 2 {
+            self.report_engine_response();
+        }
+    }
+
+    fn report_engine_response(&mut self) {
+        self.lists_since_docker_stop = 0;
+        let defect = self.engine_defect();
+        let reporter = &self.worker.channels.reporter;
+        reporter.update(|self_report| self_report.record_engine_response(defect));
+    }
+
+    /// The node's problem if its tasks would crash the Engine. The node then gets no new tasks.
+    fn engine_defect(&self) -> Option<String> {
+        let description = self.worker.channels.description.borrow();
+        match engine_version::check(&description.as_ref()?.engine_version) {
+            Err(defect @ Unsupported::Crashes(_)) => Some(defect.to_string()),
+            Ok(()) | Err(Unsupported::TooOld(_)) => None,
+        }
     }
 
     /// Awaits `call`, and checks the processes for as long as it takes.
