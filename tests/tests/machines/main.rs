@@ -5,7 +5,8 @@
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
 //! One more stops in the middle of an upgrade (`unpacked_package.rs`), and one stops Docker (`docker_stop.rs`).
-//! `maintenance.rs` then compares routine maintenance with Docker Swarm.
+//! `maintenance.rs` then compares routine maintenance with Docker Swarm. Last, three machines migrate many stacks
+//! with volumes (`migrate_volume_setups.rs`).
 //! In a virtual machine, two machines migrate with Docker's routing mesh and an encrypted network
 //! (`migrate_routing_mesh.rs`).
 //!
@@ -23,6 +24,7 @@ mod migrate_by_hand;
 mod migrate_multi_host;
 mod migrate_routing_mesh;
 mod migrate_single_host;
+mod migrate_volume_setups;
 mod operations;
 mod recovery;
 mod release_upgrade;
@@ -37,6 +39,7 @@ use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use skep_tests::machines::{Machine, Machines};
 use skep_tests::suite::{self, Test};
+use skep_tests::volume_setups;
 
 use inventory::Inventory;
 
@@ -67,7 +70,10 @@ fn main() -> ExitCode {
     if std::env::var_os("SKEP_DOCKERS_MESH").is_some() {
         return migrate_routing_mesh::run();
     }
-    let main_suite = run_main_suite();
+    let main_suite = suite::all([
+        run_main_suite(),
+        suite::run(|| boot(&[0; volume_setups::NODES]), migrate_volume_setups::TESTS),
+    ]);
     let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
         println!("no earlier release has a tag here, so no upgrade from a release is tested");
         return main_suite;
