@@ -4,6 +4,7 @@
 pub mod address;
 pub mod cgroup;
 pub mod disk_space;
+pub mod dockerd;
 pub mod iptables;
 pub mod nat_addresses;
 pub mod node_addresses;

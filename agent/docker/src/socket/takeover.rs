@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use skep_common::default_if_not_found;
+use skep_host::core::dockerd::DAEMON_JSON;
 use skep_host::docker_socket::{
     DEFAULT_SOCKET, DROP_IN, ENGINE_SOCKET, engine_socket, is_taken, swarm_mode_message,
 };
@@ -26,7 +27,6 @@ use super::{daemon_json, live_restore, restart_lock};
 use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
 
-pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 /// The path that the systemd drop-in is renamed to while [`release`] runs. systemd ignores the file under
 /// this name.
 const RELEASED_DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.released";

@@ -54,12 +54,3 @@ pub fn hosts_file(extra_hosts: &[String], hostname: &str, addresses: &[IpAddr]) 
     text.extend(addresses.iter().map(|address| format!("{address}\t{names}\n")));
     text
 }
-
-/// The address for `host-gateway` in Docker's `daemon.json`, if it has one.
-pub fn configured_gateway(daemon_json: &str) -> Option<String> {
-    let settings: serde_json::Value = serde_json::from_str(daemon_json).ok()?;
-    let address = settings["host-gateway-ip"]
-        .as_str()
-        .or(settings["host-gateway-ips"][0].as_str());
-    address.map(str::to_string)
-}

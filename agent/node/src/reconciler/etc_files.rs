@@ -16,6 +16,7 @@ use skep_common::{FileContext, FileError, if_found};
 use skep_docker::core::userns_remap::UsernsRemap;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
+use skep_host::io::dockerd;
 use skep_model::{Assignments, TaskAssignment, v4};
 use skep_network::Network;
 use skep_network::core::constants::RESOLVER;
@@ -97,7 +98,7 @@ pub async fn fill_hosts(
 }
 
 async fn host_gateway(engine: &Engine) -> Result<String, HostsError> {
-    match etc_hosts::configured_gateway(&in_place(host_settings::daemon_json)?) {
+    match in_place(dockerd::settings)?.host_gateway {
         Some(address) => Ok(address),
         None => engine.bridge_gateway().await?.ok_or(HostsError::NoGateway),
     }

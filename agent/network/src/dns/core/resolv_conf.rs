@@ -6,36 +6,34 @@
 
 use std::net::Ipv4Addr;
 
-use serde_json::Value;
+use skep_host::core::dockerd::Settings;
 use skep_model::DnsConfig;
 
-/// The DNS settings of containers that have none of their own. Docker's `daemon.json` overrides the node's
-/// resolv.conf. The result has name servers only if `daemon.json` has some.
-pub fn defaults(resolv_conf: &str, daemon_json: &str) -> DnsConfig {
-    // Ignore a `daemon.json` that is not valid JSON. dockerd does not start with such a file, so its settings
-    // cannot be in effect.
-    let settings: Value = serde_json::from_str(daemon_json).unwrap_or_default();
-    let setting = |key: &str| -> Vec<String> {
-        let values = settings[key].as_array().into_iter().flatten();
-        values.filter_map(Value::as_str).map(str::to_string).collect()
-    };
-    let search = directive_values(resolv_conf, "search").last().unwrap_or_default();
-    let options: Vec<String> = directive_values(resolv_conf, "options")
+/// The DNS settings of containers that have none of their own. dockerd's settings override the node's
+/// resolv.conf. The result has name servers only if dockerd has some.
+pub fn defaults(resolv_conf: &str, dockerd: &Settings) -> DnsConfig {
+    // The last of these lines counts (resolv.conf(5)).
+    let search = directive_values(resolv_conf, &["search", "domain"])
+        .last()
+        .unwrap_or_default();
+    let options: Vec<String> = directive_values(resolv_conf, &["options"])
         .flatten()
         .filter(|option| !option.starts_with("ndots:"))
         .collect();
     DnsConfig {
-        nameservers: setting("dns"),
-        search: or_default(&setting("dns-search"), &search),
-        options: or_default(&setting("dns-opts"), &options),
+        nameservers: dockerd.dns.clone(),
+        search: or_default(&dockerd.dns_search, &search),
+        options: or_default(&dockerd.dns_options, &options),
     }
 }
 
-/// The values of each line that begins with `keyword`.
-fn directive_values(resolv_conf: &str, keyword: &str) -> impl Iterator<Item = Vec<String>> {
+/// The values of each line that begins with one of `keywords`.
+fn directive_values(resolv_conf: &str, keywords: &[&str]) -> impl Iterator<Item = Vec<String>> {
     resolv_conf.lines().filter_map(move |line| {
         let mut fields = line.split_whitespace();
-        (fields.next()? == keyword).then(|| fields.map(str::to_string).collect())
+        keywords
+            .contains(&fields.next()?)
+            .then(|| fields.map(str::to_string).collect())
     })
 }
 
@@ -62,7 +60,22 @@ pub fn resolv_conf(resolver: Ipv4Addr, defaults: &DnsConfig, dns: Option<&DnsCon
 
 #[cfg(test)]
 mod tests {
+    use skep_host::core::dockerd::CommandLine;
+
     use super::*;
+
+    fn defaults(resolv_conf: &str, daemon_json: &str) -> DnsConfig {
+        super::defaults(
+            resolv_conf,
+            &Settings::parse(&CommandLine::default(), daemon_json),
+        )
+    }
+
+    #[test]
+    fn the_last_search_or_domain_line_counts() {
+        assert_eq!(defaults("search a b\ndomain lan", "").search, ["lan"]);
+        assert_eq!(defaults("domain lan\nsearch a b", "").search, ["a", "b"]);
+    }
 
     #[test]
     fn daemon_json_overrides_host_resolv_conf() {

@@ -1,4 +1,4 @@
-//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json` or
+//! Finds the upstream name servers for names outside the swarm. They come from dockerd's settings or
 //! `/etc/resolv.conf`. `core/resolv_conf.rs` handles the resolv.conf of containers.
 
 use std::fs;
@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use nix::net::if_::if_nametoindex;
 use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_dns::core::resolv_conf::parse_nameservers;
+use skep_host::io::dockerd;
 use skep_model::DnsConfig;
 
 use crate::core::constants::DNS_PORT;
 use crate::dns::core::resolv_conf;
 
-const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The servers to which systemd-resolved forwards.
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
@@ -49,16 +49,8 @@ pub fn stub_upstreams() -> Result<Vec<SocketAddr>, FileError> {
 pub fn defaults() -> Result<DnsConfig, FileError> {
     Ok(resolv_conf::defaults(
         &read_or_empty(RESOLV_CONF)?,
-        &daemon_json()?,
+        &dockerd::settings()?,
     ))
-}
-
-/// The contents of Docker's `daemon.json`. Empty if there is no file.
-///
-/// # Errors
-/// When the file exists but cannot be read.
-pub fn daemon_json() -> Result<String, FileError> {
-    read_or_empty(DAEMON_JSON)
 }
 
 fn read_servers(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {

@@ -1,0 +1,89 @@
+//! Finds the running dockerd, and reads its settings (`core/dockerd.rs`).
+
+use std::fs;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use skep_common::{FileContext, FileError, default_if_not_found};
+
+use crate::core::dockerd::{CommandLine, DAEMON_JSON, Settings};
+
+const PID_FILE: &str = "/run/docker.pid";
+/// Engine 28 has `--firewall-backend` only in its environment.
+const BACKEND_VARIABLE: &str = "DOCKER_FIREWALL_BACKEND=";
+
+/// A running dockerd.
+pub struct Process {
+    pub pid: u32,
+    command: CommandLine,
+}
+
+impl Process {
+    /// Returns `None` if dockerd does not run. A search by name would also find a dockerd in a container, so this
+    /// reads its pid file. If the command line has moved that file, the unit's cgroup has the process.
+    pub fn find() -> Option<Process> {
+        let stored: Value =
+            serde_json::from_slice(&fs::read(DAEMON_JSON).unwrap_or_default()).unwrap_or_default();
+        let lists = [
+            stored["pidfile"].as_str().unwrap_or(PID_FILE),
+            "/sys/fs/cgroup/system.slice/docker.service/cgroup.procs",
+            "/sys/fs/cgroup/systemd/system.slice/docker.service/cgroup.procs",
+        ];
+        let mut lists = lists.into_iter().filter_map(|path| fs::read_to_string(path).ok());
+        lists.find_map(|pids| {
+            pids.lines()
+                .find_map(|pid| Process::read(pid.trim().parse().ok()?))
+        })
+    }
+
+    fn read(pid: u32) -> Option<Process> {
+        let words = |name: &str| -> Option<Vec<String>> {
+            let bytes = fs::read(format!("/proc/{pid}/{name}")).ok()?;
+            Some(
+                String::from_utf8_lossy(&bytes)
+                    .split('\0')
+                    .map(str::to_string)
+                    .collect(),
+            )
+        };
+        let mut arguments = words("cmdline").filter(|words| words[0].contains("dockerd"))?;
+        let environment = words("environ")?;
+        let backend = environment
+            .iter()
+            .find_map(|entry| entry.strip_prefix(BACKEND_VARIABLE));
+        arguments.extend(backend.map(|name| format!("--firewall-backend={name}")));
+        let command = CommandLine(arguments);
+        Some(Process { pid, command })
+    }
+
+    /// Reads the settings. dockerd's file may have changed since its start.
+    ///
+    /// # Errors
+    /// Fails if that file exists but cannot be read.
+    pub fn settings(&self) -> Result<Settings, FileError> {
+        read(&self.command)
+    }
+}
+
+/// Like [`Process::settings`]. While dockerd is down, the last command line that this process has seen counts.
+///
+/// # Errors
+/// Fails if dockerd's file exists but cannot be read.
+pub fn settings() -> Result<Settings, FileError> {
+    static LAST: Mutex<CommandLine> = Mutex::new(CommandLine(Vec::new()));
+    let running = Process::find();
+    let command = {
+        let mut last = LAST.lock();
+        if let Some(process) = running {
+            *last = process.command;
+        }
+        last.clone()
+    };
+    read(&command)
+}
+
+fn read(command: &CommandLine) -> Result<Settings, FileError> {
+    let path = command.config_file();
+    let json = default_if_not_found(fs::read_to_string(path)).on_file("read", path)?;
+    Ok(Settings::parse(command, &json))
+}
