@@ -8,6 +8,9 @@
 //! With iptables, the drop stays, and Skep accepts its ports after `DOCKER-USER`. A starting Engine puts its
 //! own rules first for some seconds. On an unprotected bridge, they would admit banned clients.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use bollard::models::{Ipam, IpamConfig, Network, NetworkCreateRequest};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -21,6 +24,9 @@ const OWN_LABEL: &str = "com.docker.skep.gwbridge";
 const ICC_OPTION: &str = "com.docker.network.bridge.enable_icc";
 const MASQUERADE_OPTION: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const GATEWAY_MODE_OPTION: &str = "com.docker.network.bridge.gateway_mode_ipv4";
+const GATEWAY_MODE_V6_OPTION: &str = "com.docker.network.bridge.gateway_mode_ipv6";
+const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
+const ROUTED: &str = "routed";
 const UNPROTECTED: &str = "nat-unprotected";
 
 /// The Engine's network `docker_gwbridge`.
@@ -29,6 +35,33 @@ pub struct Gwbridge {
     pub engine_id: String,
     /// `None` if Skep cannot create a copy of the network, for example because it has another driver.
     pub spec: Option<GwbridgeSpec>,
+    pub ports: PortOptions,
+}
+
+/// The options of `docker_gwbridge` that decide who reaches host ports in Swarm (moby
+/// daemon/libnetwork/drivers/bridge/port_mapping_linux.go). The default value is that of Swarm's own network.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortOptions {
+    /// The address of the ports that name none. `None` stands for all addresses of both families.
+    pub host_binding: Option<IpAddr>,
+    pub has_ipv6: bool,
+    /// Whether Docker maps no port of this family: the network is internal, or its gateway mode is `routed`.
+    pub lacks_nat_v4: bool,
+    pub lacks_nat_v6: bool,
+}
+
+impl PortOptions {
+    fn of(network: &Network) -> Self {
+        let option = |key: &str| network.options.as_ref()?.get(key).map(String::as_str);
+        let is_internal = network.internal == Some(true);
+        let host_binding = option(HOST_BINDING_OPTION).filter(|address| *address != "0.0.0.0");
+        Self {
+            host_binding: host_binding.and_then(|address| address.parse().ok()),
+            has_ipv6: network.enable_ipv6 == Some(true),
+            lacks_nat_v4: is_internal || option(GATEWAY_MODE_OPTION) == Some(ROUTED),
+            lacks_nat_v6: is_internal || option(GATEWAY_MODE_V6_OPTION) == Some(ROUTED),
+        }
+    }
 }
 
 /// All settings of a network `docker_gwbridge`. They always name the interface.
@@ -58,6 +91,7 @@ impl GwbridgeSpec {
         Self(NetworkCreateRequest {
             name: GWBRIDGE.to_string(),
             driver: Some(BRIDGE_DRIVER.to_string()),
+            enable_ipv6: Some(false),
             ipam: address.map(ipam),
             options: Some(options.map(|(key, value)| (key.into(), value.into())).into()),
             ..Default::default()
@@ -114,8 +148,28 @@ impl GwbridgeSpec {
         let options = request.options.get_or_insert_default();
         // A task's connection to a host port of its node enters and leaves through the bridge.
         options.insert(ICC_OPTION.to_string(), "true".to_string());
-        if uses_nftables {
+        if uses_nftables && self.option(GATEWAY_MODE_OPTION) != Some(ROUTED) {
             options.insert(GATEWAY_MODE_OPTION.to_string(), UNPROTECTED.to_string());
+        }
+        Self(request)
+    }
+
+    /// Returns settings whose ports are as before, although dockerd has default values for the options
+    /// `defaults`. Swarm's network does not get these values, because it is not created through the API.
+    #[must_use]
+    pub fn without_defaults(&self, defaults: &BTreeSet<String>) -> Self {
+        let mut request = self.0.clone();
+        let options = request.options.get_or_insert_default();
+        for (key, value) in [
+            (HOST_BINDING_OPTION, "0.0.0.0"),
+            (GATEWAY_MODE_OPTION, "nat"),
+            (GATEWAY_MODE_V6_OPTION, "nat"),
+        ] {
+            if defaults.contains(key) {
+                options
+                    .entry(key.to_string())
+                    .or_insert_with(|| value.to_string());
+            }
         }
         Self(request)
     }
@@ -135,6 +189,7 @@ impl Engine {
         let found = networks.find(|network| network.name.as_deref() == Some(GWBRIDGE));
         Ok(found.map(|network| Gwbridge {
             engine_id: network.id.clone().unwrap_or_default(),
+            ports: PortOptions::of(&network),
             spec: GwbridgeSpec::of(network),
         }))
     }

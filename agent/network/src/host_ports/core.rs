@@ -1,4 +1,5 @@
 //! Chooses host ports, finds conflicts, and builds the firewall rules for IPv6 clients.
 
 pub(crate) mod bindings;
+pub(crate) mod docker_settings;
 pub(crate) mod ipv6;

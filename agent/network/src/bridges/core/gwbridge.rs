@@ -10,7 +10,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
 use serde::{Deserialize, Serialize};
+use skep_docker::engine::gwbridge::PortOptions;
 use skep_ebpf_loader::{GwbridgeEntry, UplinkEntry};
+use skep_host::core::dockerd::Settings;
 use skep_model::GWBRIDGE;
 use skep_model::api::advice::Advice;
 
@@ -18,14 +20,19 @@ use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::problems::Problem;
 use crate::links::core::interfaces::{Link, Snapshot};
 
-/// The host's bridges, classified using the Engine's list of networks.
+/// The host's bridges, classified using the Engine's list of networks, and Docker's settings for them. They are
+/// stored, so that they also apply while Docker is down.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Bridges {
     /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.
     pub gwbridge: Option<String>,
     /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is
     /// listed here.
     pub foreign: BTreeSet<String>,
+    pub ports: PortOptions,
+    /// The settings with which dockerd has last started.
+    pub dockerd: Settings,
 }
 
 impl Bridges {
@@ -157,8 +164,8 @@ mod tests {
             ..Snapshot::default()
         };
         let bridges = Bridges {
-            gwbridge: None,
             foreign: ["vmbr0", "vmbr1", "virbr0"].map(String::from).into(),
+            ..Bridges::default()
         };
         assert_eq!(bridges.switching(&snapshot), [2, 3].into());
     }

@@ -11,7 +11,6 @@ use skep_model::GWBRIDGE;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::bridges::core::gwbridge::Bridges;
 use crate::driver::io::local_networks::LocalNetworks;
 use crate::{Driver, NetworkError};
 
@@ -72,5 +71,7 @@ async fn classify(
     // The bridge outlasts its network.
     let gwbridge = gwbridge.or(driver.bridges().await.gwbridge);
     foreign.remove(gwbridge.as_deref().unwrap_or(GWBRIDGE));
-    Ok(driver.set_bridges(Bridges { gwbridge, foreign }).await?)
+    Ok(driver
+        .update_bridges(|bridges| (bridges.gwbridge, bridges.foreign) = (gwbridge, foreign))
+        .await?)
 }

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use skep_common::FileError;
 use skep_docker::engine::Engine;
 use skep_docker::engine::gwbridge::GwbridgeSpec;
+use skep_host::io::dockerd;
 use skep_model::GWBRIDGE;
 
 use crate::bridges::io::interfaces::{BRIDGE_MAC, ensure_bridge};
@@ -20,7 +21,13 @@ use crate::{Driver, NetworkError};
 /// # Errors
 /// When the Engine or the kernel refuses a change, or the driver's records cannot be saved.
 pub async fn ensure(engine: &Engine, driver: &Driver) -> Result<(), NetworkError> {
-    let (engine_id, spec) = match engine.gwbridge().await? {
+    let network = engine.gwbridge().await?;
+    if let Some(network) = &network {
+        driver
+            .update_bridges(|bridges| bridges.ports = network.ports)
+            .await?;
+    }
+    let (engine_id, spec) = match network {
         Some(network) => match network.spec.filter(|spec| !spec.is_open()) {
             Some(spec) => (Some(network.engine_id), spec),
             None => return Ok(()),
@@ -44,7 +51,16 @@ pub async fn ensure(engine: &Engine, driver: &Driver) -> Result<(), NetworkError
         }
     }
     ensure_bridge(driver.links(), open.interface()).await?;
-    Ok(engine.create_gwbridge(&open).await?)
+    create(engine, &open).await?;
+    let ports = engine.gwbridge().await?.map(|network| network.ports);
+    Ok(driver
+        .update_bridges(|bridges| bridges.ports = ports.unwrap_or(bridges.ports))
+        .await?)
+}
+
+async fn create(engine: &Engine, spec: &GwbridgeSpec) -> Result<(), NetworkError> {
+    let spec = spec.without_defaults(&dockerd::settings()?.bridge_defaults);
+    Ok(engine.create_gwbridge(&spec).await?)
 }
 
 /// The settings for a network that does not exist. After a prune, they have the bridge's subnet, because
@@ -82,7 +98,7 @@ pub async fn release(engine: &Engine, driver: &Driver) -> Result<(), NetworkErro
         remove_unused_bridge(engine, driver, interface).await?;
     }
     if let Some(replaced) = replaced {
-        engine.create_gwbridge(&replaced).await?;
+        create(engine, &replaced).await?;
     }
     Ok(driver.set_replaced_gwbridge(None).await?)
 }

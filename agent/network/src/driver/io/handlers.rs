@@ -193,6 +193,7 @@ impl Driver {
                 container: endpoint.address,
                 bindings: &bindings,
                 previous: previous.map_or(&[], Vec::as_slice),
+                default_address: state.records.bridges.ports.host_binding,
                 mesh: &mesh,
                 snapshot: &snapshot,
             };

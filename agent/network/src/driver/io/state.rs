@@ -15,6 +15,7 @@ use skep_common::watch_channel::publish;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP, TIMED_OUT};
 use skep_docker::core::driver_protocol;
 use skep_host::error_format::chain;
+use skep_host::io::dockerd;
 use skep_model::NetworkId;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -114,6 +115,8 @@ pub(super) struct State {
     /// sandbox key). They are remembered because Docker moves the ports to another endpoint when the
     /// container's default route changes.
     pub(super) previous_ports: BTreeMap<String, Vec<PortRecord>>,
+    /// The dockerd whose settings the records have.
+    dockerd_pid: Option<u32>,
 }
 
 impl State {
@@ -154,6 +157,7 @@ impl Driver {
             file,
             ports: HostPorts::new(Proxy::new(aliases.subscribe())),
             previous_ports: BTreeMap::new(),
+            dockerd_pid: None,
         });
         let shared = Shared {
             state,
@@ -220,8 +224,10 @@ impl Driver {
     ///
     /// # Errors
     /// When the records cannot be saved, or the update fails.
-    pub async fn set_bridges(&self, bridges: Bridges) -> Result<(), DriverError> {
+    pub async fn update_bridges(&self, update: impl FnOnce(&mut Bridges)) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
+        let mut bridges = state.records.bridges.clone();
+        update(&mut bridges);
         if state.records.bridges == bridges {
             return Ok(());
         }
@@ -229,6 +235,26 @@ impl Driver {
         state.save()?;
         drop(state);
         self.apply_if_running().await
+    }
+
+    /// Records the settings of a dockerd that has started since the last call. Later changes of its file have no
+    /// effect on ports, as in Docker.
+    ///
+    /// # Errors
+    /// When the settings cannot be read, or the records cannot be saved.
+    pub(crate) async fn follow_dockerd(&self) -> Result<(), FileError> {
+        let running = dockerd::Process::find();
+        let mut state = self.shared.state.lock().await;
+        let Some(process) = running.filter(|process| Some(process.pid) != state.dockerd_pid) else {
+            return Ok(());
+        };
+        let settings = process.settings()?;
+        state.dockerd_pid = Some(process.pid);
+        if state.records.bridges.dockerd != settings {
+            state.records.bridges.dockerd = settings;
+            state.save()?;
+        }
+        Ok(())
     }
 
     pub fn links(&self) -> &Links {

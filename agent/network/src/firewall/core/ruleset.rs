@@ -37,6 +37,8 @@ pub struct FirewallInputs<'a> {
     pub dedicated: Vec<DedicatedPort>,
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a ConnectedEndpoint>,
+    /// False if Docker's settings leave the IPv4 clients of these ports to the proxy, or refuse them.
+    pub forwards_host_ports: bool,
     pub gwbridge: Option<&'a GwbridgeEntry>,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
     pub open_bridges: BTreeSet<u32>,
@@ -52,6 +54,17 @@ pub struct FirewallInputs<'a> {
     /// The text of additional chains, which come from `access/`, `host_ports/` and `mesh/`. The base chains
     /// jump to some of them.
     pub extra_chains: String,
+}
+
+impl FirewallInputs<'_> {
+    /// The endpoints to which the firewall forwards the clients of their host ports.
+    pub fn forwarded(&self) -> &[&ConnectedEndpoint] {
+        if self.forwards_host_ports {
+            &self.locals
+        } else {
+            &[]
+        }
+    }
 }
 
 /// A port that is published on only one floating IP. When the node itself connects to this port, the
@@ -242,7 +255,7 @@ fn connected_udp_chain(inputs: &FirewallInputs<'_>) -> String {
     // These ports may have been in the routing mesh when a socket connected.
     let to_mesh = format!("ip daddr {MESH_ADDRESS}");
     let mut to_aliases = String::new();
-    for local in &inputs.locals {
+    for local in inputs.forwarded() {
         for record in &local.ports {
             if is_udp(record.port()) && record.host_ip == Ipv4Addr::UNSPECIFIED {
                 to_aliases += &port_rule(record, &to_mesh, alias_of(inputs, local));
@@ -378,7 +391,7 @@ fn port_rules(
     target: impl Fn(&ConnectedEndpoint) -> Ipv4Addr,
 ) -> String {
     let mut rules = String::new();
-    for local in &inputs.locals {
+    for local in inputs.forwarded() {
         for record in local.ports.iter().filter(|record| record.host_ip.is_ipv4()) {
             rules.push_str(&port_rule(record, wildcard, target(local)));
         }
@@ -412,6 +425,7 @@ impl<'a> FirewallInputs<'a> {
             ports,
             dedicated: Vec::new(),
             locals: Vec::new(),
+            forwards_host_ports: true,
             gwbridge: None,
             open_bridges: BTreeSet::new(),
             switching_bridges: BTreeSet::new(),

@@ -134,6 +134,7 @@ fn host_script() -> String {
         ports: &BTreeSet::from(ports),
         dedicated: vec![dedicated],
         locals: vec![&container],
+        forwards_host_ports: true,
         gwbridge: Some(&gwbridge),
         open_bridges: BTreeSet::from([LOOPBACK_INDEX]),
         switching_bridges: BTreeSet::from([LOOPBACK_INDEX]),

@@ -48,7 +48,7 @@ pub fn translations(inputs: &FirewallInputs<'_>) -> BTreeSet<Translation> {
             );
         }
     }
-    for local in &inputs.locals {
+    for local in inputs.forwarded() {
         for record in &local.ports {
             if let (Protocol::Udp, IpAddr::V4(address)) = (record.port().protocol, record.host_ip) {
                 for target in [local.address, alias_of(inputs, local)] {

@@ -42,6 +42,7 @@ impl PortRecord {
 pub fn candidates(
     binding: &PortBinding,
     previous: &[PortRecord],
+    default_address: Option<IpAddr>,
 ) -> Result<impl Iterator<Item = Vec<PortRecord>> + use<>, &'static str> {
     let protocol = binding.proto;
     let container_port = binding.port;
@@ -49,6 +50,7 @@ pub fn candidates(
         return Err("only TCP and UDP are supported");
     }
     let addresses: Vec<IpAddr> = match binding.host_ip.as_str() {
+        "" if let Some(address) = default_address => vec![address],
         "" => vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()],
         text => vec![text.parse().map_err(|_| "the host address is not valid")?],
     };

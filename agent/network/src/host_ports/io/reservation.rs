@@ -48,6 +48,8 @@ pub struct PortRequest<'a> {
     pub container: Ipv4Addr,
     pub bindings: &'a [PortBinding],
     pub previous: &'a [PortRecord],
+    /// The address of the bindings that name none. `None` stands for all addresses.
+    pub default_address: Option<IpAddr>,
     pub mesh: &'a BTreeSet<Port>,
     pub snapshot: &'a Snapshot,
 }
@@ -89,7 +91,7 @@ impl HostPorts {
         taken: &[PortRecord],
     ) -> Result<BTreeMap<PortRecord, Reservation>, String> {
         let is_fixed = binding.host_port != 0 && binding.host_port_end <= binding.host_port;
-        for records in candidates(binding, request.previous)? {
+        for records in candidates(binding, request.previous, request.default_address)? {
             match records
                 .iter()
                 .find_map(|record| record.conflict(request.mesh, taken))

@@ -214,7 +214,7 @@ pub const STEPS: &[StepSpec] = &[
         .reads(&[Assignments, Health, Uplinks, FirewallLoss, NftEvent, Timer]),
     step(Step::Firewall, "the firewall")
         .reads(&[
-            Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, OpenBridges,
+            Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, BridgeOwners, OpenBridges,
             SwitchingBridges, BridgePorts, Snapshot, NodeLinks, DockerUser, FirewallLoss, NftEvent, Timer,
         ]),
 ];

@@ -91,12 +91,13 @@ impl NetworkReconciler {
         let snapshot = self.driver.prune().await;
         let endpoints = self.sources.locals.borrow_and_update().clone();
         run.write(&mut self.values.driver_endpoints, endpoints);
+        let followed = self.driver.follow_dockerd().await;
         let owners = self.driver.bridges().await;
         run.write(&mut self.values.bridge_owners, owners);
         let snapshot = snapshot?;
         publish(&self.sinks.bridges, snapshot.bridges.clone());
         run.overwrite(&mut self.values.snapshot, snapshot);
-        Ok(())
+        Ok(followed?)
     }
 
     async fn links(&mut self, run: &mut StepRun) -> StepResult {

@@ -8,6 +8,7 @@ use crate::core::ports::published_ports;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
 use crate::firewall::core::{confined_host_ports, docker_user, interface_names, nft_events, stale_flows};
 use crate::firewall::io::nftables;
+use crate::host_ports::core::docker_settings::{Access, Restrictions, ipv4_access};
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
 use crate::peers::core::peer_addresses;
@@ -26,13 +27,23 @@ impl NetworkReconciler {
         let tables = values.tables.read(run);
         let locals = values.endpoints.read(run);
         let routed_ipv6 = values.routed_ipv6.read(run);
+        let user_rules = *values.docker_user.read(run);
+        let restrictions = Restrictions {
+            bridges: values.bridge_owners.read(run),
+            has_ipv6_rules: user_rules.has_ipv6_rules,
+            tables,
+        };
+        let host_ports = Vec::from_iter(locals.values().flat_map(|local| &local.ports).copied());
+        run.problems.extend(restrictions.problems(&host_ports));
         let mut ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
+        ipv6_forwards.retain(|forward| restrictions.access(&forward.record) == Access::Forwarded);
         ipv6_forwards.retain(|_| self.features.input_filter.is_absent());
         let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
         let mut inputs = FirewallInputs {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
             locals: locals.values().collect(),
+            forwards_host_ports: ipv4_access(restrictions.bridges) == Access::Forwarded,
             gwbridge: tables.gwbridge.as_ref(),
             open_bridges: values.open_bridges.read(run).clone(),
             switching_bridges: values.switching_bridges.read(run).clone(),
@@ -44,13 +55,13 @@ impl NetworkReconciler {
                 + &bridge_clients::chains(tables, values.open_bridges.read(run))
                 + &source_port_remap::chains(tables)
                 + &host_ports_ipv6::chain(&ipv6_forwards, tables)
+                + &restrictions.chain(&host_ports)
                 + &ipv6_hairpin::chains(&ipv6_ports, tables),
         };
         let confined = confined_host_ports::chains(&inputs, assignments, tables);
         inputs.extra_chains += &confined;
         let senders = confined_bridges::confined_ports(values.bridge_ports.read(run), locals, tables);
         inputs.extra_chains += &confined_bridges::chain(&senders, tables, inputs.ports);
-        let user_rules = *values.docker_user.read(run);
         let host = values.node_links.read(run).host;
         let mut script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules, host);
         self.features.has_bridge_table |= !senders.is_empty();

@@ -1,0 +1,133 @@
+//! Applies Docker's settings to host ports, so that a client which Swarm would refuse is refused.
+//! `docs/reference/docker-settings.md` lists all settings.
+
+use skep_ebpf_loader::Tables;
+use skep_model::api::advice::Advice;
+
+use crate::bridges::core::gwbridge::Bridges;
+use crate::core::constants::RESOLVER;
+use crate::core::netfilter::INPUT_BEFORE_FILTER;
+use crate::core::nft_syntax::family;
+use crate::core::ports::{PortRecord, group_by_cause, protocol_name};
+use crate::core::problems::Problem;
+
+/// How the clients of one address family reach a host port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// The firewall forwards those that it can, and the proxy serves the others.
+    Forwarded,
+    /// Only through the proxy, so that `INPUT` decides.
+    Proxied,
+    Closed,
+    /// In Swarm, the IPv6 rules in `DOCKER-USER` would decide. They cannot match in Skep, where containers have no
+    /// IPv6 address on `docker_gwbridge`. So only the node itself is admitted.
+    Unfilterable,
+}
+
+pub fn ipv4_access(bridges: &Bridges) -> Access {
+    access(
+        bridges,
+        bridges.ports.lacks_nat_v4,
+        bridges.dockerd.lacks_iptables,
+    )
+}
+
+fn access(bridges: &Bridges, lacks_nat: bool, needs_proxy: bool) -> Access {
+    match needs_proxy {
+        _ if lacks_nat => Access::Closed,
+        true if bridges.dockerd.lacks_proxy => Access::Closed,
+        true => Access::Proxied,
+        false => Access::Forwarded,
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Restrictions<'a> {
+    pub bridges: &'a Bridges,
+    /// Whether the IPv6 chain `DOCKER-USER` may refuse a packet.
+    pub has_ipv6_rules: bool,
+    pub tables: &'a Tables,
+}
+
+impl Restrictions<'_> {
+    pub fn access(&self, record: &PortRecord) -> Access {
+        if record.host_ip.is_ipv4() {
+            return ipv4_access(self.bridges);
+        }
+        let Bridges { ports, dockerd, .. } = self.bridges;
+        match access(
+            self.bridges,
+            ports.lacks_nat_v6,
+            !ports.has_ipv6 || dockerd.lacks_ip6tables,
+        ) {
+            // `ipv6.rs` forwards clients only while the host filters no IPv6 input.
+            Access::Proxied => Access::Forwarded,
+            Access::Forwarded if self.has_ipv6_rules && !self.is_restricted(record) => Access::Unfilterable,
+            other => other,
+        }
+    }
+
+    /// Whether the port's owner has said who may connect.
+    fn is_restricted(&self, record: &PortRecord) -> bool {
+        let mut listed = self
+            .tables
+            .published_v6
+            .iter()
+            .filter(|entry| !entry.allowed.is_empty());
+        record.host_ip.is_loopback()
+            || listed.any(|entry| {
+                (entry.protocol, entry.published_port) == (record.port().protocol, record.host_port)
+            })
+    }
+
+    /// Returns the nft chain that keeps refused clients from the proxy; empty if there are none. The sockets stay
+    /// bound, because the settings can change while a container runs.
+    pub fn chain(&self, records: &[PortRecord]) -> String {
+        let rule = |record: &PortRecord| {
+            let clients = match self.access(record) {
+                Access::Forwarded | Access::Proxied => return None,
+                Access::Closed => "",
+                Access::Unfilterable => "iifname != \"lo\" ",
+            };
+            let destination = match record.host_ip {
+                address if !address.is_unspecified() => format!("{} daddr {address}", family(address)),
+                address if address.is_ipv4() => format!("ip daddr != {RESOLVER}"),
+                _ => "meta nfproto ipv6".to_string(),
+            };
+            let (protocol, port) = (protocol_name(record.port().protocol), record.host_port);
+            Some(format!(
+                "\t\t{clients}{destination} {protocol} dport {port} counter reject\n"
+            ))
+        };
+        let rules: String = records.iter().filter_map(rule).collect();
+        if rules.is_empty() {
+            return rules;
+        }
+        format!(
+            "\tchain skep_closed_host_ports {{
+\t\t{INPUT_BEFORE_FILTER}
+\t\tct state established,related accept
+{rules}\t}}
+"
+        )
+    }
+
+    /// Warns of the ports that refuse more clients than in Swarm.
+    pub fn problems(&self, records: &[PortRecord]) -> Vec<Problem> {
+        let closed = records
+            .iter()
+            .filter(|record| self.access(record) == Access::Unfilterable);
+        let closed = closed.map(|record| (record.host_port, protocol_name(record.port().protocol)));
+        let warnings = group_by_cause(closed).map(|(ports, protocol)| {
+            Problem::warning(
+                "docker-user",
+                format!("host port {ports}/{protocol} refuses IPv6 clients, because this host's IPv6 rules in DOCKER-USER cannot be applied to it"),
+                Advice::new(
+                    "move the rules to INPUT, and then restart Skep. A service's label skep.ingress.allow also opens its port, but the rules then do not apply. List them",
+                    "ip6tables -S DOCKER-USER",
+                ),
+            )
+        });
+        warnings.collect()
+    }
+}
