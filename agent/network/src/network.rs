@@ -25,6 +25,7 @@ use crate::direct_paths::io::tester::PathRequest;
 use crate::driver::io::local_networks::LocalNetworks;
 use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
+use crate::firewall::core::docker_user::DockerUser;
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::io::address_reconciler::AddressReconciler;
 use crate::floating_ip::io::dsr_check::DsrStatus;
@@ -67,6 +68,7 @@ pub(crate) struct NetworkReports {
     pub port_rules_applied: watch::Receiver<u64>,
     pub has_started: watch::Receiver<bool>,
     pub problems: watch::Receiver<Vec<Problem>>,
+    pub docker_user: watch::Receiver<DockerUser>,
     pub outage: watch::Receiver<String>,
     pub local_floating_ips: watch::Receiver<Arc<LocalFloatingIps>>,
     pub mtu: watch::Receiver<u32>,
@@ -131,6 +133,11 @@ impl Network {
     /// outage.
     pub fn outage(&self) -> watch::Receiver<String> {
         self.reports.outage.clone()
+    }
+
+    /// Whether the routing mesh refuses outside clients, because the host's firewall cannot decide on them.
+    pub fn is_mesh_closed(&self) -> bool {
+        self.reports.docker_user.borrow().closes_mesh()
     }
 
     /// Whether each node is alive, by node index. A node counts as dead while it does not respond to the

@@ -32,7 +32,8 @@ use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
 use crate::firewall::io::conntrack::Conntrack;
 use crate::firewall::io::input_filter::InputFilter;
-use crate::firewall::io::{nftables, watcher};
+use crate::firewall::io::user_rules::UserRules;
+use crate::firewall::io::{boot, nftables, watcher};
 use crate::floating_ip::io::address_probe::AddressProber;
 use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
 use crate::floating_ip::io::failover_actions::NodeSink;
@@ -106,7 +107,8 @@ pub async fn start(
     process_memory::trim();
     let flows = Arc::new(data_plane.datapath().flow_tables()?);
     ipv6_default_route::resume(driver.connected_endpoints()).await;
-    let user_rules = watcher::UserRules::read(config.mesh_firewall).await;
+    let markers = boot::Markers::new(&config.state_dir, &config.run_dir);
+    let user_rules = UserRules::read(config.mesh_firewall, markers).await;
     let values = Values::new(
         driver.links().snapshot().await?,
         interfaces.indexes(),
@@ -161,12 +163,12 @@ pub async fn start(
         has_bridge_table,
         conntrack: Conntrack::new(&lost_ports),
     };
-    let bridges = startup.sinks.bridges.subscribe();
     startup.spawn(bridge_classifier::run(
         config.engine,
         driver.clone(),
         local_networks.clone(),
-        bridges,
+        startup.sinks.bridges.subscribe(),
+        startup.sinks.docker_user.subscribe(),
     ));
     let (reconciler, helpers) =
         startup.start_reconciler(features, values, user_rules, &flows, &probes, &tunnel)?;
@@ -298,6 +300,7 @@ impl Startup {
             prober: AddressProber::default(),
             local_floating_ips: local_floating_ips.clone(),
             routers,
+            docker_user: self.sinks.docker_user.subscribe(),
             errors: error_sender,
             announced: BTreeMap::new(),
             leases: watch::Sender::default(),
@@ -405,6 +408,7 @@ impl Startup {
             port_rules_applied: self.reports.port_rules_applied.subscribe(),
             has_started: self.reports.has_started.subscribe(),
             problems: self.reports.problems.subscribe(),
+            docker_user: self.sinks.docker_user.subscribe(),
             outage: self.reports.outage.subscribe(),
             local_floating_ips: self.sinks.local_floating_ips.subscribe(),
             mtu: self.sinks.mtu.subscribe(),
@@ -421,7 +425,7 @@ impl Startup {
         mut self,
         features: Features,
         values: Values,
-        user_rules: watcher::UserRules,
+        user_rules: UserRules,
         flows: &Arc<FlowTables>,
         probes: &ProbeHandle,
         tunnel: &TunnelHandle,
@@ -443,8 +447,15 @@ impl Startup {
             tunnel: tunnel.state.clone(),
             dsr: probes.spoof_test.clone(),
             locals: self.driver.connected_endpoints(),
-            firewall: self
-                .spawn_with(|_, status| watcher::run(status, user_rules, ingress_address, gwbridge)),
+            firewall: self.spawn_with(|this, status| {
+                watcher::run(
+                    status,
+                    user_rules,
+                    this.config.engine.clone(),
+                    ingress_address,
+                    gwbridge,
+                )
+            }),
             ipsec: PolicyEvents::subscribe(),
             ban_table: features.ban_table.status(),
             nft_ended: features.firewall.background_ended(),

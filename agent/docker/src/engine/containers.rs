@@ -54,6 +54,12 @@ impl Engine {
         Ok(list.into_iter().filter_map(|c| c.id).collect())
     }
 
+    /// Names of the containers that run on a network.
+    pub async fn container_names_on_network(&self, network: &str) -> Result<Vec<String>, EngineError> {
+        let list = self.list(false, Some(("network", network))).await?;
+        Ok(list.iter().filter_map(container_name).collect())
+    }
+
     /// Names of the running containers that have mounted one of these paths of the host.
     pub async fn containers_that_mount(&self, paths: &[&str]) -> Result<Vec<String>, EngineError> {
         let list = self.list(false, None).await?;

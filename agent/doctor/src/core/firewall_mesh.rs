@@ -39,14 +39,14 @@ pub fn check(ruleset: &Value, uplink: &str) -> Option<Finding> {
 }
 
 /// Warns if Docker drops new connections to `docker_gwbridge`. Host ports are behind that bridge, and the
-/// routing mesh must then bypass the host's rules.
+/// routing mesh cannot apply the host's rules then.
 pub fn check_gwbridge(ruleset: &Value) -> Option<Finding> {
     if docker_filters_gwbridge(ruleset) != Some(true) {
         return None;
     }
     let mut text = format!("Docker's nftables backend filters {GATEWAY_BRIDGE}, so host ports are closed");
     if let Some(chain) = in_nftables(ruleset) {
-        text += &format!(", and the routing mesh bypasses {chain}");
+        text += &format!(". So is the routing mesh, which cannot apply {chain}");
     }
     let remedy = format!("disconnect all containers from {GATEWAY_BRIDGE}, so that the agent can open it");
     Some(Finding::warning("gwbridge-filtered", text, remedy))
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn filtered_bridge_is_reported_with_the_bypassed_chain() {
+    fn filtered_bridge_is_reported_with_the_hosts_chain() {
         let found = |bridge: &str, verdict: &str, hook: &str| {
             let chain = format!("filter-forward-in__{bridge}");
             let finding = check_gwbridge(&json!({"nftables": [

@@ -93,6 +93,9 @@ async fn reconcile(channels: &Channels) -> Result<(), LinkError> {
 
 fn reason(channels: &Channels) -> Option<&'static str> {
     let network = channels.network.borrow().clone();
+    if network.as_ref().is_some_and(|network| network.is_mesh_closed()) {
+        return Some("the routing mesh is closed");
+    }
     let is_isolated = network.is_some_and(|network| {
         let has_probed = !network.alive().borrow().is_empty();
         has_probed && network.is_isolated()

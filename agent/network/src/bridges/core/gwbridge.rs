@@ -30,6 +30,8 @@ pub struct Bridges {
     /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is
     /// listed here.
     pub foreign: BTreeSet<String>,
+    /// The names of the containers that keep a filtered `docker_gwbridge` from being replaced.
+    pub residents: Vec<String>,
     pub ports: PortOptions,
     /// The settings with which dockerd has last started.
     pub dockerd: Settings,

@@ -1,5 +1,5 @@
 //! Queries the Engine whenever a bridge appears or disappears, to learn which of the host's bridges belong to
-//! Docker. `bridges/core/gwbridge.rs` uses the result. Also notices when `docker_gwbridge` is removed.
+//! Docker. `bridges/core/gwbridge.rs` uses the result. Also notices when `docker_gwbridge` is removed or filtered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use skep_docker::engine::Engine;
 use skep_host::error_format::chain;
 use skep_model::GWBRIDGE;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::driver::io::local_networks::LocalNetworks;
+use crate::firewall::core::docker_user::DockerUser;
 use crate::{Driver, NetworkError};
 
 /// How long to wait before classifying a new bridge. Docker creates a bridge before it lists the network, so
@@ -29,23 +30,29 @@ pub async fn run(
     driver: Driver,
     networks: Arc<LocalNetworks>,
     mut interfaces: watch::Receiver<BTreeSet<String>>,
+    mut rules: watch::Receiver<DockerUser>,
 ) {
     loop {
         let names = interfaces.borrow_and_update().clone();
         sleep(SETTLE_DELAY).await;
-        if let Err(error) = networks.repair_gwbridge().await {
+        let is_filtered = rules.borrow_and_update().is_bridge_filtered;
+        if let Err(error) = networks.repair_gwbridge(is_filtered).await {
             tracing::debug!(error = %chain(&error), "cannot repair docker_gwbridge yet");
         }
-        if let Err(error) = classify(&engine, &driver, names).await {
+        if let Err(error) = classify(&engine, &driver, names, is_filtered).await {
             tracing::debug!(error = %chain(&error), "cannot classify the host's bridges yet");
             continue;
         }
-        let interval = match driver.bridges().await.foreign.is_empty() {
+        let interval = match driver.bridges().await.foreign.is_empty() && !is_filtered {
             true => REPAIR_INTERVAL,
             false => RECHECK_INTERVAL,
         };
-        if matches!(timeout(interval, interfaces.changed()).await, Ok(Err(_))) {
-            return;
+        tokio::select! {
+            () = sleep(interval) => {}
+            Ok(()) = rules.changed() => {}
+            changed = interfaces.changed() => if changed.is_err() {
+                return;
+            },
         }
     }
 }
@@ -54,6 +61,7 @@ async fn classify(
     engine: &Engine,
     driver: &Driver,
     mut foreign: BTreeSet<String>,
+    is_filtered: bool,
 ) -> Result<(), NetworkError> {
     // `foreign` is empty if the host has no bridge, or if the first network update has not listed the
     // interfaces yet.
@@ -71,7 +79,14 @@ async fn classify(
     // The bridge outlasts its network.
     let gwbridge = gwbridge.or(driver.bridges().await.gwbridge);
     foreign.remove(gwbridge.as_deref().unwrap_or(GWBRIDGE));
-    Ok(driver
-        .update_bridges(|bridges| (bridges.gwbridge, bridges.foreign) = (gwbridge, foreign))
-        .await?)
+    let residents = match is_filtered {
+        true => engine.container_names_on_network(GWBRIDGE).await?,
+        false => Vec::new(),
+    };
+    let updated = driver.update_bridges(|bridges| {
+        bridges.gwbridge = gwbridge;
+        bridges.foreign = foreign;
+        bridges.residents = residents;
+    });
+    Ok(updated.await?)
 }

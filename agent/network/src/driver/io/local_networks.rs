@@ -74,14 +74,16 @@ impl LocalNetworks {
         Ok(engine_id)
     }
 
-    /// Restores `docker_gwbridge` after it was removed or replaced, if a container needs it.
+    /// Restores `docker_gwbridge` after it was removed or replaced, if a container needs it. If Docker's rules
+    /// close it (`is_filtered`), replaces it anyway, because the routing mesh needs it open.
     ///
     /// # Errors
     /// When the Engine or the kernel refuses a change.
-    pub async fn repair_gwbridge(&self) -> Result<(), NetworkError> {
+    pub async fn repair_gwbridge(&self, is_filtered: bool) -> Result<(), NetworkError> {
         let _guard = self.lock.lock().await;
         let locals = self.driver.connected_endpoints().borrow().clone();
-        if self.is_leaving.load(Ordering::Acquire) || locals.values().all(|local| local.internal) {
+        let is_needed = is_filtered || locals.values().any(|local| !local.internal);
+        if self.is_leaving.load(Ordering::Acquire) || !is_needed {
             return Ok(());
         }
         gwbridge_network::ensure(&self.engine, &self.driver).await

@@ -14,7 +14,9 @@ pub enum Search {
     /// The host has such rules, or may have them. The text says why, for the log.
     Rules(String),
     /// Docker would drop every packet on the detour.
-    ClosedByDocker,
+    ClosedByDocker {
+        has_rules: bool,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -32,8 +34,8 @@ impl Detour {
     pub fn update(&mut self, search: &Search, now: Duration) {
         self.needed_at = match search {
             Search::NoRules => self.needed_at.filter(|at| now < *at + HOLD_TIME),
-            Search::Rules(_) => Some(now),
-            Search::ClosedByDocker => None,
+            Search::Rules(_) | Search::ClosedByDocker { has_rules: true } => Some(now),
+            Search::ClosedByDocker { has_rules: false } => None,
         };
     }
 }
@@ -54,7 +56,8 @@ mod tests {
             (600, &Search::NoRules, true),
             (601, &Search::NoRules, false),
             (602, &rules, true),
-            (603, &Search::ClosedByDocker, false),
+            (603, &Search::ClosedByDocker { has_rules: false }, false),
+            (604, &Search::ClosedByDocker { has_rules: true }, true),
         ] {
             detour.update(search, Duration::from_secs(now_s));
             assert_eq!(detour.is_on(), is_on, "after {now_s} s");

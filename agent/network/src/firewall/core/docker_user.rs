@@ -16,6 +16,7 @@ use ipnet::Ipv4Net;
 use skep_ebpf_loader::{
     ADMITTED_MARK, ADMITTED_WITHOUT_DF, PublishedEntry, Tables, UNFILTERED_MARK, published,
 };
+use skep_model::GWBRIDGE;
 use skep_model::api::advice::Advice;
 
 use crate::bridges::core::gwbridge::first_alias;
@@ -26,7 +27,7 @@ use crate::core::netfilter::{
 };
 use crate::core::nft_syntax::delete_table;
 use crate::core::ports::{group_by_cause, protocol_name};
-use crate::core::problems::Problem;
+use crate::core::problems::{Affected, Problem};
 use crate::firewall::core::iptables_rules::{self, MESH_COMMENT};
 use crate::firewall::core::ruleset::placeholder_range;
 use crate::links::core::interfaces::HOST_NAME;
@@ -38,13 +39,55 @@ const RETURN_TABLE: &str = "netdev skep_user";
 /// The subnet that Docker usually gives `docker_gwbridge`.
 const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
 
-/// The address families in which the host has rules for the routing mesh.
+/// The host's rules for the routing mesh, and whether they can be applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DockerUser {
     /// Whether new IPv4 connections pass the firewall. See `detour.rs`.
     pub has_ipv4_rules: bool,
     /// See [`has_rules`].
     pub has_ipv6_rules: bool,
+    /// Whether Docker's nftables backend drops new connections to `docker_gwbridge`.
+    pub is_bridge_filtered: bool,
+    /// Whether the rules that the host had before its boot may still be missing (`io/boot.rs`).
+    pub awaits_docker: bool,
+}
+
+impl DockerUser {
+    /// Whether the mesh refuses new connections from outside, because the host's rules cannot decide on them.
+    pub fn closes_mesh(self) -> bool {
+        self.awaits_docker || self.is_bridge_filtered && self.has_ipv4_rules
+    }
+
+    /// Says why ports are closed. `residents` are the containers on `docker_gwbridge`.
+    pub fn problem(self, residents: &[String]) -> Option<Problem> {
+        const CLOSED: &str = "the routing mesh refuses outside clients, and this node takes no floating IP";
+        let problem = if self.awaits_docker {
+            Problem::new(
+                format!("{CLOSED} until Docker has started, which may add the host's firewall rules"),
+                Advice::new("see why Docker has not started", "systemctl status docker"),
+            )
+        } else if self.closes_mesh() || self.is_bridge_filtered && !residents.is_empty() {
+            let mut text = format!("Docker's nftables backend filters {GWBRIDGE}, so host ports are closed");
+            if self.closes_mesh() {
+                text += &format!(", {CLOSED}");
+            }
+            let remedy = match residents {
+                [] => "the agent replaces the network, unless it is internal or routed. See its options"
+                    .to_string(),
+                names => format!(
+                    "disconnect {} from it, so that the agent can replace it",
+                    names.join(", ")
+                ),
+            };
+            Problem::new(
+                text,
+                Advice::new(remedy, format!("docker network inspect {GWBRIDGE}")),
+            )
+        } else {
+            return None;
+        };
+        Some(problem.affecting(self.closes_mesh().then_some(Affected::AllPorts)))
+    }
 }
 
 /// Whether the output of `ip6tables -S DOCKER-USER` has a rule that may refuse a packet. Other rules do not
@@ -62,6 +105,11 @@ pub fn restrict_ports(tables: &mut Tables, rules: DockerUser) -> Vec<Problem> {
     let is_in_mesh = |entry: &PublishedEntry| entry.flags & published::HOST == 0;
     if rules.has_ipv4_rules {
         for entry in tables.published.iter_mut().filter(|entry| is_in_mesh(entry)) {
+            entry.flags |= published::DOCKER_USER;
+        }
+    }
+    if rules.closes_mesh() {
+        for entry in tables.published_v6.iter_mut().filter(|entry| is_in_mesh(entry)) {
             entry.flags |= published::DOCKER_USER;
         }
     }
@@ -121,12 +169,16 @@ pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
     let link_local = format!("{{ {MESH_ADDRESS}, {} }}", placeholder_range());
     let without_df = ADMITTED_MARK | ADMITTED_WITHOUT_DF;
     let return_path = return_path(host);
+    let verdict = match rules.closes_mesh() {
+        true => "counter drop".to_string(),
+        false => format!("ct zone set {DETOUR_ZONE} meta mark set 0"),
+    };
     // The rules test the zone of the reply direction, because a migration's zones have only the other one.
     format!(
         "{removal}table {TABLE} {{
 \tchain skep_zone {{
 \t\t{PREROUTING_FIRST}
-\t\tmeta mark {UNFILTERED_MARK:#x} ct zone set {DETOUR_ZONE} meta mark set 0
+\t\tmeta mark {UNFILTERED_MARK:#x} {verdict}
 \t}}
 \tchain skep_dnat {{
 \t\t{DNAT_DETOUR}

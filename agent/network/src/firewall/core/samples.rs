@@ -54,7 +54,7 @@ pub fn scripts() -> [String; 7] {
 fn docker_user_script() -> String {
     let rules = docker_user::DockerUser {
         has_ipv4_rules: true,
-        has_ipv6_rules: false,
+        ..Default::default()
     };
     docker_user::script(&Tables::default(), rules, LOOPBACK_INDEX)
 }

@@ -2,10 +2,12 @@
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use skep_host::io::dockerd;
 use skep_host::io::firewall::run;
 
 use crate::firewall::core::detour::Search;
 use crate::firewall::core::foreign_rules::{docker_filters_gwbridge, in_legacy_tables, in_nftables};
+use crate::io::sysctl;
 
 /// Searches the host's firewall. Rules that cannot be listed count as foreign.
 pub async fn search() -> Search {
@@ -19,13 +21,18 @@ async fn try_search() -> anyhow::Result<Search> {
     let listed = run("nft", &["--json", "--terse", "list", "ruleset"]).await?;
     let ruleset: Value = serde_json::from_str(&listed.context("nft is not installed")?)?;
     ensure!(ruleset["nftables"].is_array(), "nft prints an unknown format");
-    if docker_filters_gwbridge(&ruleset) == Some(true) {
-        return Ok(Search::ClosedByDocker);
-    }
     let chain = match in_nftables(&ruleset) {
         Some(chain) => Some(chain),
+        // The kernel then refuses the clients, as in Swarm.
+        None if !sysctl::is_forwarding()? && dockerd::settings()?.leaves_forwarding => {
+            Some("dockerd leaves forwarding off".to_string())
+        }
         None => in_legacy_tables(&save_legacy_tables().await?),
     };
+    if docker_filters_gwbridge(&ruleset) == Some(true) {
+        let has_rules = chain.is_some();
+        return Ok(Search::ClosedByDocker { has_rules });
+    }
     Ok(chain.map_or(Search::NoRules, Search::Rules))
 }
 

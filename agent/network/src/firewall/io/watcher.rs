@@ -11,19 +11,21 @@
 use std::future::pending;
 use std::io;
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::time::Duration;
 
+use skep_docker::engine::Engine;
 use skep_host::error_format::chain;
-use skep_host::options::MeshFirewall;
+use skep_host::io::dockerd;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::NetworkError;
 use crate::firewall::core::check_schedule::{CheckSchedule, Signs};
-use crate::firewall::core::detour::{Detour, Search};
 use crate::firewall::core::docker_user::DockerUser;
 use crate::firewall::io::nft_events::NftEvents;
-use crate::firewall::io::{firewalld, foreign_rules, iptables, nftables};
+use crate::firewall::io::user_rules::UserRules;
+use crate::firewall::io::{boot, firewalld, iptables, nftables};
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
 
@@ -44,66 +46,13 @@ pub struct FirewallStatus {
     pub problems: Vec<String>,
 }
 
-/// Follows the host's own rules for the routing mesh.
-pub struct UserRules {
-    setting: MeshFirewall,
-    detour: Detour,
-    /// Once true, this stays true, so that no port opens while a reload of the firewall removes the rules.
-    has_ipv6_rules: bool,
-    started_at: Instant,
-}
-
-impl UserRules {
-    /// Reads the rules for the reconciler's first pass, which must not open the ports that an earlier agent
-    /// has closed.
-    pub async fn read(setting: MeshFirewall) -> Self {
-        let mut rules = Self {
-            setting,
-            detour: Detour::default(),
-            has_ipv6_rules: false,
-            started_at: Instant::now(),
-        };
-        if let Err(error) = rules.refresh(true).await {
-            tracing::warn!(error = %chain(&error), "cannot list the IPv6 chain DOCKER-USER");
-        }
-        rules
-    }
-
-    pub fn current(&self) -> DockerUser {
-        DockerUser {
-            has_ipv4_rules: self.setting == MeshFirewall::On || self.detour.is_on(),
-            has_ipv6_rules: self.has_ipv6_rules,
-        }
-    }
-
-    /// Reads the rules again. `has_new_rules` is whether another program may have added one. An error affects
-    /// only IPv6.
-    async fn refresh(&mut self, has_new_rules: bool) -> Result<(), ToolError> {
-        let was_on = self.detour.is_on();
-        if self.setting == MeshFirewall::Auto && (was_on || has_new_rules) {
-            let search = foreign_rules::search().await;
-            self.detour.update(&search, self.started_at.elapsed());
-            match search {
-                _ if self.detour.is_on() == was_on => {}
-                Search::Rules(reason) => {
-                    tracing::info!(reason, "new connections to the routing mesh pass the firewall");
-                }
-                _ => tracing::info!("new connections to the routing mesh bypass the firewall"),
-            }
-        }
-        if self.setting != MeshFirewall::Off && !self.has_ipv6_rules {
-            self.has_ipv6_rules = iptables::has_ipv6_user_rules().await?;
-        }
-        Ok(())
-    }
-}
-
 /// Checks and repairs the firewall until this future is dropped. `ingress_address` is the destination that
 /// `DOCKER-USER` sees for clients of the routing mesh, or `None` while that is unknown. `gwbridge` is the
 /// interface of `docker_gwbridge`.
 pub async fn run(
     status: watch::Sender<FirewallStatus>,
     mut user_rules: UserRules,
+    engine: Engine,
     mut ingress_address: watch::Receiver<Option<Ipv4Addr>>,
     mut gwbridge: watch::Receiver<Option<String>>,
 ) {
@@ -111,9 +60,12 @@ pub async fn run(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut events = NftEvents::open().inspect_err(log_events_error).ok();
     let mut schedule = CheckSchedule::default();
+    let mut docker_started = pin!(boot::wait_for_docker(engine));
     loop {
         let mut is_requested = true;
+        let awaited_docker = user_rules.awaits_docker;
         tokio::select! {
+            () = &mut docker_started, if awaited_docker => user_rules.awaits_docker = false,
             _ = tick.tick() => is_requested = false,
             Ok(()) = ingress_address.changed() => {}
             Ok(()) = gwbridge.changed() => {}
@@ -135,7 +87,7 @@ pub async fn run(
         let address = *ingress_address.borrow_and_update();
         let has_new_rules = events.as_mut().is_none_or(NftEvents::take_new_rules);
         let bridge = gwbridge.borrow_and_update().clone();
-        let has_new_rules = has_new_rules || signs.has_legacy_tables;
+        let has_new_rules = has_new_rules || signs.has_legacy_tables || awaited_docker;
         check(
             &status,
             &mut user_rules,
@@ -189,10 +141,11 @@ async fn check(
         is_gone
     });
     // This check comes first, because ports may be open until it ends.
-    let user_rules = follow_user_rules(status, user_rules, ingress_address, has_new_rules).await;
+    let followed = follow_user_rules(status, user_rules, ingress_address, has_new_rules).await;
     let (rules, zone) = tokio::join!(ensure_rules(gwbridge), firewalld::ensure());
     let errors = [
-        user_rules.err().map(|error| error.to_string()),
+        followed.err().map(|error| error.to_string()),
+        user_rules.record().await.err().map(|error| chain(&error)),
         table.err().map(|error| error.to_string()),
         rules.err().map(|error| error.to_string()),
         zone.err().map(|error| error.to_string()),
@@ -230,7 +183,7 @@ async fn follow_user_rules(
 }
 
 async fn ensure_rules(gwbridge: Option<&str>) -> Result<(), NetworkError> {
-    if iptables::ensure().await? && !sysctl::is_forwarding()? {
+    if iptables::ensure().await? && !sysctl::is_forwarding()? && !dockerd::settings()?.leaves_forwarding {
         sysctl::enable_forwarding()?;
     }
     // A new agent does not know the bridge at first, and must not remove the rule then.

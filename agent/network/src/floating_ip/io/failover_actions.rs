@@ -1,6 +1,7 @@
 //! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and
 //! sends ARP. Also decides whether this node may become the active node of an address. For that, the
-//! interface needs a carrier. Without a majority, the router must also have responded recently.
+//! interface needs a carrier, and the routing mesh must be open. Without a majority, the router must also have
+//! responded recently.
 //!
 //! This code runs on the probe thread, so it must never block. Each map update is one system call, and the
 //! raw socket drops packets that it cannot send. Errors are queued for the log of `address_reconciler.rs`,
@@ -17,6 +18,7 @@ use skep_failover::{AddressProbe, LeaseStatus, Sink};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::firewall::core::docker_user::DockerUser;
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::core::announce::{FIRST_REPEAT, announcement_delay, announcements};
 use crate::floating_ip::core::placement::Interface;
@@ -35,6 +37,7 @@ pub struct NodeSink {
     pub prober: AddressProber,
     pub local_floating_ips: watch::Receiver<Arc<LocalFloatingIps>>,
     pub routers: watch::Receiver<Arc<LastReplies>>,
+    pub docker_user: watch::Receiver<DockerUser>,
     /// Error messages for the log.
     pub errors: mpsc::Sender<String>,
     /// The announcement progress of each address that is active on this node, by lease index.
@@ -133,6 +136,9 @@ impl Sink for NodeSink {
     }
 
     fn may_hold(&mut self, index: u32, is_isolated: bool) -> bool {
+        if self.docker_user.borrow().closes_mesh() {
+            return false;
+        }
         let local_floating_ips = self.local_floating_ips.borrow();
         let interface = local_floating_ips
             .placements

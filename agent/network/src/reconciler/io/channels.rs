@@ -15,6 +15,7 @@ use crate::core::endpoint::Endpoints;
 use crate::core::problems::Problem;
 use crate::datapath::io::queries::Query;
 use crate::encryption::io::tunnel;
+use crate::firewall::core::docker_user::DockerUser;
 use crate::firewall::io::watcher::FirewallStatus;
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::io::dsr_check::DsrStatus;
@@ -78,6 +79,8 @@ pub struct Sinks {
     pub gwbridge: watch::Sender<Option<String>>,
     /// The destination that `DOCKER-USER` sees for clients of the routing mesh.
     pub ingress_address: watch::Sender<Option<Ipv4Addr>>,
+    /// The rules with which the tables were last built.
+    pub docker_user: watch::Sender<DockerUser>,
 }
 
 impl Sinks {
@@ -93,6 +96,7 @@ impl Sinks {
             bridges: watch::Sender::default(),
             gwbridge: watch::Sender::default(),
             ingress_address: watch::Sender::default(),
+            docker_user: watch::Sender::default(),
         }
     }
 }

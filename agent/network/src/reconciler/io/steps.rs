@@ -286,6 +286,7 @@ impl NetworkReconciler {
         let user_rules = *values.docker_user.read(run);
         run.problems
             .extend(docker_user::restrict_ports(&mut built.tables, user_rules));
+        publish(&self.sinks.docker_user, user_rules);
         let policies = values.ipsec_policies.read(run);
         let is_off =
             !self.config.fast_path || cover_a_peer(policies, self.config.data_path_address, &built.tables);

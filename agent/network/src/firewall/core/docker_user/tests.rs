@@ -38,6 +38,7 @@ fn restricted(has_ipv4_rules: bool, has_ipv6_rules: bool) -> (Tables, Vec<Proble
     let rules = DockerUser {
         has_ipv4_rules,
         has_ipv6_rules,
+        ..DockerUser::default()
     };
     let problems = restrict_ports(&mut tables, rules);
     (tables, problems)
@@ -74,6 +75,7 @@ fn table_exists_while_there_are_ipv4_rules() {
         let rules = DockerUser {
             has_ipv4_rules,
             has_ipv6_rules: true,
+            ..DockerUser::default()
         };
         script(&Tables::default(), rules, 1)
     };

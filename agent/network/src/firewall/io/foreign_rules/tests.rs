@@ -148,7 +148,10 @@ fn dockers_nftables_backend_must_accept_the_detour() {
             iptables-nft -A FORWARD -s 192.0.2.1 -j DROP"
         )
     };
-    assert_eq!(search_after(&script("drop")), Search::ClosedByDocker);
+    assert_eq!(
+        search_after(&script("drop")),
+        Search::ClosedByDocker { has_rules: true }
+    );
     expect(&script("accept"), "FORWARD");
 }
 

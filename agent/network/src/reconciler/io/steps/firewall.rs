@@ -35,6 +35,8 @@ impl NetworkReconciler {
         };
         let host_ports = Vec::from_iter(locals.values().flat_map(|local| &local.ports).copied());
         run.problems.extend(restrictions.problems(&host_ports));
+        run.problems
+            .extend(user_rules.problem(&restrictions.bridges.residents));
         let mut ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
         ipv6_forwards.retain(|forward| restrictions.access(&forward.record) == Access::Forwarded);
         ipv6_forwards.retain(|_| self.features.input_filter.is_absent());

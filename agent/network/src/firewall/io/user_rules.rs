@@ -1,0 +1,94 @@
+//! Follows the host's own rules for the routing mesh. `watcher.rs` decides when they are read again.
+
+use skep_common::FileError;
+use skep_common::blocking::blocking;
+use skep_host::error_format::chain;
+use skep_host::options::MeshFirewall;
+use tokio::time::Instant;
+
+use crate::firewall::core::detour::{Detour, Search};
+use crate::firewall::core::docker_user::DockerUser;
+use crate::firewall::io::boot::Markers;
+use crate::firewall::io::{foreign_rules, iptables};
+use crate::io::tool_error::ToolError;
+
+pub struct UserRules {
+    setting: MeshFirewall,
+    detour: Detour,
+    /// Once true, this stays true, so that no port opens while a reload of the firewall removes the rules.
+    has_ipv6_rules: bool,
+    is_bridge_filtered: bool,
+    /// See [`DockerUser::awaits_docker`].
+    pub awaits_docker: bool,
+    markers: Markers,
+    /// What `markers` has stored, if that is known.
+    recorded: Option<bool>,
+    started_at: Instant,
+}
+
+impl UserRules {
+    /// Reads the rules for the reconciler's first pass, which must not open the ports that an earlier agent
+    /// has closed.
+    pub async fn read(setting: MeshFirewall, markers: Markers) -> Self {
+        let mut rules = Self {
+            setting,
+            detour: Detour::default(),
+            has_ipv6_rules: false,
+            is_bridge_filtered: false,
+            awaits_docker: setting != MeshFirewall::Off && markers.must_wait(),
+            markers,
+            recorded: None,
+            started_at: Instant::now(),
+        };
+        if let Err(error) = rules.refresh(true).await {
+            tracing::warn!(error = %chain(&error), "cannot list the IPv6 chain DOCKER-USER");
+        }
+        rules
+    }
+
+    pub fn current(&self) -> DockerUser {
+        DockerUser {
+            has_ipv4_rules: self.setting == MeshFirewall::On || self.detour.is_on() || self.awaits_docker,
+            has_ipv6_rules: self.has_ipv6_rules,
+            is_bridge_filtered: self.is_bridge_filtered,
+            awaits_docker: self.awaits_docker,
+        }
+    }
+
+    /// Reads the rules again. `has_new_rules` is whether another program may have added one. An error affects
+    /// only IPv6.
+    pub async fn refresh(&mut self, has_new_rules: bool) -> Result<(), ToolError> {
+        if self.setting == MeshFirewall::Off {
+            return Ok(());
+        }
+        let was_on = self.detour.is_on();
+        if was_on || has_new_rules || self.is_bridge_filtered {
+            let search = foreign_rules::search().await;
+            self.detour.update(&search, self.started_at.elapsed());
+            self.is_bridge_filtered = matches!(search, Search::ClosedByDocker { .. });
+            match search {
+                _ if self.detour.is_on() == was_on || self.setting == MeshFirewall::On => {}
+                Search::Rules(reason) => {
+                    tracing::info!(reason, "new connections to the routing mesh pass the firewall");
+                }
+                _ if was_on => tracing::info!("new connections to the routing mesh bypass the firewall"),
+                _ => {}
+            }
+        }
+        if !self.has_ipv6_rules {
+            self.has_ipv6_rules = iptables::has_ipv6_user_rules().await?;
+        }
+        Ok(())
+    }
+
+    /// Stores for the next boot whether the host has rules.
+    pub async fn record(&mut self) -> Result<(), FileError> {
+        let has_rules = self.detour.is_on() || self.has_ipv6_rules;
+        if !self.awaits_docker && self.recorded != Some(has_rules) {
+            let markers = self.markers.clone();
+            blocking(move || markers.record(has_rules)).await?;
+            self.recorded = Some(has_rules);
+        }
+        Ok(())
+    }
+}
