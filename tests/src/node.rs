@@ -151,7 +151,10 @@ impl Node {
     }
 
     fn spawn_dockerd(&self, space: &Namespaces) -> Result<Child> {
-        let arguments = ["dockerd", "--config-file", "/etc/docker/daemon.json"];
+        // A test can write further options to the file `flags`.
+        let script =
+            "exec dockerd --config-file /etc/docker/daemon.json $(cat /etc/docker/flags 2>/dev/null)";
+        let arguments = ["sh", "-c", script];
         self.spawn(space, "dockerd", &arguments.map(String::from))
     }
 

@@ -15,6 +15,7 @@
 //! release exists, `SKEP_PACKAGE_RELEASED` names its package, and `release_upgrade.rs` runs last.
 
 mod apt_repository;
+mod boot_rules;
 mod docker_stop;
 mod firewall;
 mod getting_started;
@@ -98,6 +99,7 @@ fn run_main_suite() -> ExitCode {
                 ),
                 suite::run(|| boot(&[0]), unpacked_package::TESTS),
                 suite::run(|| docker_stop::build_fixture(boot(&[0])?), docker_stop::TESTS),
+                suite::run(|| boot(&[0]), boot_rules::TESTS),
                 suite::run_without_fixture(maintenance::TESTS),
             ])
         });

@@ -3,12 +3,14 @@
 //! `local_volumes.rs` compares the scheduling on several nodes, `renames.rs` what a renamed database finds,
 //! `resolver.rs` the forwarding of DNS queries, and `host_configurations.rs` the effect of an administrator's
 //! rules. `partial_faults.rs` breaks nodes in part. `gwbridge.rs` checks that Skep restores the bridge that
-//! Swarm needs. `volume_setups.rs` runs ordinary stacks with volumes.
+//! Swarm needs. `volume_setups.rs` runs ordinary stacks with volumes. `docker_settings.rs` compares the settings
+//! that close host ports.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
 mod compare;
 mod container_probes;
+mod docker_settings;
 mod fuzz;
 mod gwbridge;
 mod host_configurations;
@@ -252,6 +254,7 @@ fn main() -> ExitCode {
         suite::run_without_fixture(renames::TESTS),
         suite::run_without_fixture(volume_setups::TESTS),
         suite::run_without_fixture(host_configurations::TESTS),
+        suite::run_without_fixture(docker_settings::TESTS),
         suite::run_without_fixture(gwbridge::TESTS),
         suite::run_without_fixture(partial_faults::TESTS),
     ])

@@ -1,0 +1,190 @@
+//! Gives a node of Swarm and one of Skep each setting of Docker that may close a host port, and compares who reaches
+//! a task's port and a plain container's. `docs/reference/docker-settings.md` lists all settings.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::client::replies;
+use skep_tests::suite::{Test, slow};
+use skep_tests::{Cluster, Engine, health, swarm, until};
+
+use super::{build_images, concurrently};
+
+pub const TESTS: &[Test<()>] = &[slow("docker_settings", compare)];
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+struct Row {
+    /// Members of `daemon.json`, each with a final comma.
+    json: &'static str,
+    flags: &'static str,
+    /// The options with which the administrator has created `docker_gwbridge`. `$B` is the bridge driver's prefix.
+    gwbridge: &'static str,
+    rules: &'static str,
+    /// The clients that connect: the LAN by `v4` and `v6`, and the `node` at 127.0.0.1.
+    open: &'static str,
+    /// A text in `skep status`. Without one, the status is `healthy`.
+    finding: &'static str,
+}
+
+const DEFAULTS: Row = Row {
+    json: "",
+    flags: "",
+    gwbridge: "",
+    rules: "",
+    open: "v4 v6 node",
+    finding: "",
+};
+
+/// What `ufw deny` does.
+const DENY: &str =
+    "for tool in iptables ip6tables; do $tool -A INPUT -i eth0 -p tcp --dport 8081:8082 -j REJECT; done";
+const BAN_IPV6: &str = "ip6tables -I DOCKER-USER -s 2001:db8:50::250 -j DROP";
+const IPV6: &str = "--ipv6 --subnet fd00:18::/64";
+
+#[rustfmt::skip]
+const ROWS: &[Row] = &[
+    Row { rules: DENY, open: "v4 node", ..DEFAULTS },
+    // These settings concern only other networks.
+    Row {
+        json: r#""ip": "127.0.0.1", "icc": false, "ip-masq": false,"#,
+        flags: "--default-network-opt=bridge=$B.host_binding_ipv4=127.0.0.1",
+        rules: BAN_IPV6,
+        ..DEFAULTS
+    },
+    Row { json: r#""iptables": false,"#, rules: DENY, open: "node", ..DEFAULTS },
+    Row { flags: "--iptables=false", ..DEFAULTS },
+    Row { flags: "--iptables=false --userland-proxy=false", open: "", ..DEFAULTS },
+    Row { json: r#""userland-proxy": false,"#, open: "v4 node", ..DEFAULTS },
+    Row { json: r#""userland-proxy": false,"#, gwbridge: IPV6, ..DEFAULTS },
+    Row { flags: "--ip6tables=false", gwbridge: IPV6, rules: DENY, open: "v4 node", ..DEFAULTS },
+    Row { gwbridge: IPV6, rules: BAN_IPV6, open: "v4 node", finding: "refuses IPv6 clients", ..DEFAULTS },
+    Row { gwbridge: "-o $B.host_binding_ipv4=127.0.0.1", open: "node", ..DEFAULTS },
+    Row { gwbridge: "-o $B.host_binding_ipv4=::", open: "v6", ..DEFAULTS },
+    Row { gwbridge: "--ipv6 -o $B.gateway_mode_ipv4=routed", open: "v6", ..DEFAULTS },
+    Row { gwbridge: "--ipv6 -o $B.gateway_mode_ipv6=routed", open: "v4 node", ..DEFAULTS },
+    Row {
+        flags: "--ip-forward=false",
+        rules: "sysctl -w net.ipv4.ip_forward=0",
+        open: "v6 node",
+        finding: "ip_forward is 0",
+        ..DEFAULTS
+    },
+];
+
+fn compare(_: &()) -> Result<()> {
+    build_images()?;
+    let side = |is_skep| {
+        let failures = ROWS.iter().filter_map(|row| {
+            let error = run(row, is_skep).err()?;
+            let name = if is_skep { "Skep" } else { "Swarm" };
+            Some(format!(
+                "{name} with {:?}: {error:#}",
+                [row.json, row.flags, row.gwbridge, row.rules]
+            ))
+        });
+        Ok(Vec::from_iter(failures))
+    };
+    let (swarm, skep) = concurrently(|| side(false), || side(true))?;
+    let failures = [swarm, skep].concat();
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+fn run(row: &Row, is_skep: bool) -> Result<()> {
+    let builder = match is_skep {
+        true => Cluster::builder("settingsb"),
+        false => Cluster::builder("settingsa").without_agent(),
+    };
+    let cluster = builder.nodes(1).engine(Engine::Newest).build()?;
+    configure(&cluster, row)?;
+    swarm::form(&cluster)?;
+    let node = cluster.node(1);
+    let words = |line: &'static str| Vec::from_iter(line.split(' '));
+    node.docker_ok(&words("network create --driver overlay --attachable app"))?;
+    let options =
+        "--no-resolve-image --network app --endpoint-mode dnsrr --publish mode=host,published=8081,target=80";
+    swarm::create(&cluster, "web", &words(options), "1/1")?;
+    node.docker_ok(&words("run --detach --network app --publish 8082:80 skep-test"))?;
+    for port in [8081, 8082] {
+        // An open port may need a moment, but a closed one must never be open.
+        let (open, _) = until("the open ports", TIMEOUT, || {
+            let open = clients(&cluster, port)?;
+            let is_wrong = open.iter().any(|client| !row.open.contains(client));
+            ensure!(
+                is_wrong || open.join(" ") == row.open,
+                "only {open:?} reach port {port}"
+            );
+            Ok(Some(open.join(" ")))
+        })?;
+        ensure!(open == row.open, "{open} reach port {port}");
+    }
+    match row.finding {
+        _ if !is_skep => Ok(()),
+        "" => health::wait_until_healthy(node),
+        text => until(text, TIMEOUT, || {
+            Ok(node.skep_output(&["status"])?.stdout.contains(text).then_some(()))
+        })
+        .map(drop),
+    }
+}
+
+fn configure(cluster: &Cluster, row: &Row) -> Result<()> {
+    let node = cluster.node(1);
+    let sh = |script: &str| {
+        node.exec(&["sh", "-ec", &format!("B=com.docker.network.bridge; {script}")])?
+            .ok()
+            .map(drop)
+    };
+    let address = "ip address add dev eth0 nodad 2001:db8:50:";
+    sh(&format!("{address}:1/64"))?;
+    cluster
+        .client
+        .exec(&["sh", "-ec", &format!("{address}:250/64")])?
+        .ok()?;
+    let Row {
+        json,
+        flags,
+        gwbridge,
+        ..
+    } = row;
+    if !json.is_empty() || !flags.is_empty() {
+        let script = format!(
+            "cd /etc/docker; sed -i '1s/$/{json}/' daemon.json; echo {flags} >flags; nft flush ruleset"
+        );
+        node.without_dockerd(|| sh(&script))?;
+    }
+    if !gwbridge.is_empty() {
+        let create = format!("network create -o $B.name=docker_gwbridge {gwbridge} docker_gwbridge");
+        sh(&format!("docker --host unix:///run/skep/engine.sock {create}"))?;
+    }
+    sh(row.rules)
+}
+
+fn clients(cluster: &Cluster, port: u16) -> Result<Vec<&'static str>> {
+    let mut open = Vec::new();
+    for (name, address) in [
+        ("v4", "192.168.50.1"),
+        ("v6", "[2001:db8:50::1]"),
+        ("node", "127.0.0.1"),
+    ] {
+        let get = [
+            "get",
+            &format!("http://{address}:{port}/"),
+            "--timeout-ms",
+            "1500",
+        ];
+        let output = match name {
+            "node" => cluster.node(1).testbox(&get)?,
+            _ => cluster.client.testbox(&get)?,
+        };
+        open.extend(
+            replies(&output)?
+                .pop()
+                .context("no request was made")?
+                .ok
+                .then_some(name),
+        );
+    }
+    Ok(open)
+}
