@@ -18,6 +18,8 @@ pub fn all() -> impl Iterator<Item = Setup> {
         clusters(),
         one_offs(),
         caches(),
+        public_applications(),
+        public_clusters(),
         exceptions(),
     ]
     .into_iter()
@@ -178,6 +180,70 @@ fn caches() -> Vec<Setup> {
         ),
         ("plugins", vec![service("app", "server", "empty:ro")]),
         ("uwsgi", vec![service("app", "uwsgi", "socket")]),
+    ]
+}
+
+/// Applications from public files on GitHub, without the services and volumes that repeat a shape.
+fn public_applications() -> Vec<Setup> {
+    vec![
+        // frappe/frappe_docker, pwd.yml: an init service and a server share two volumes.
+        (
+            "erpnext",
+            vec![
+                service("configurator", "configure", "sites logs").one_off("none"),
+                service("backend", "gunicorn", "sites logs"),
+            ],
+        ),
+        // mailcow/mailcow-dockerized, docker-compose.yml: one service needs the volumes of two others.
+        (
+            "mailcow",
+            vec![
+                service("mysql", "mariadb", "data socket"),
+                service("rspamd", "rspamd", "rspamd"),
+                service("php", "php-fpm", "rspamd socket"),
+            ],
+        ),
+        // nextcloud/docker, .examples/docker-compose/with-nginx-proxy/postgres/fpm/compose.yaml: the proxy
+        // reads one volume of its companion, and writes to another.
+        (
+            "acme",
+            vec![
+                service("proxy", "nginx-proxy", "certs:ro html"),
+                service("companion", "acme-companion", "certs acme html"),
+            ],
+        ),
+    ]
+}
+
+/// Clusters from public files on GitHub, shortened in the same way.
+fn public_clusters() -> Vec<Setup> {
+    vec![
+        // getsentry/self-hosted, docker-compose.yml: two databases share a volume that stays empty.
+        (
+            "sentry",
+            vec![
+                service("zookeeper", "zookeeper", "zookeeper empty-secrets"),
+                service("kafka", "kafka", "kafka empty-secrets"),
+            ],
+        ),
+        // elastic/elasticsearch, docs/reference/setup/install/docker/docker-compose.yml: members with their
+        // own data share the certificates that an init service writes.
+        (
+            "elastic",
+            vec![
+                service("setup", "certutil", "certs").one_off("none"),
+                service("es01", "elasticsearch", "certs data1").env("NODE=es01"),
+                service("es02", "elasticsearch", "certs data2").env("NODE=es02"),
+            ],
+        ),
+        // big-data-europe/docker-hadoop, docker-compose-v3.yml: a global service stores data on every node.
+        (
+            "hadoop",
+            vec![
+                service("namenode", "namenode", "names").on_node(1),
+                service("datanode", "datanode", "blocks").global(),
+            ],
+        ),
     ]
 }
 
