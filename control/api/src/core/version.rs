@@ -7,7 +7,7 @@ use std::fmt;
 pub const MIN_VERSION: ApiVersion = ApiVersion::v1(24);
 /// The newest API version whose request and response formats Skep knows. Requests that are not about
 /// the swarm may have any newer version that the Engine accepts.
-pub const MAX_VERSION: ApiVersion = ApiVersion::v1(55);
+pub const MAX_VERSION: ApiVersion = ApiVersion::v1(57);
 /// The lowest API version that Skep advertises. Releases 29.0 to 29.2 of the docker CLI reject a server that
 /// advertises a lower API version.
 pub const MIN_ADVERTISED_VERSION: ApiVersion = ApiVersion::v1(44);
@@ -111,11 +111,11 @@ mod tests {
     #[test]
     fn accepts_the_versions_of_skep_and_of_the_engine() {
         assert_eq!(check(v("1.23"), None), Err(OutOfRange::TooOld(v("1.23"))));
-        assert_eq!(check(v("1.55"), Some(v("1.41"))), Ok(()));
+        assert_eq!(check(v("1.57"), Some(v("1.41"))), Ok(()));
         assert_eq!(check(v("1.60"), Some(v("1.60"))), Ok(()));
         assert_eq!(
-            check(v("1.56"), None).unwrap_err().to_string(),
-            "client version 1.56 is too new. Maximum supported API version is 1.55"
+            check(v("1.58"), None).unwrap_err().to_string(),
+            "client version 1.58 is too new. Maximum supported API version is 1.57"
         );
     }
 
@@ -123,7 +123,7 @@ mod tests {
     fn advertises_and_maps_versions() {
         assert_eq!(advertised(Some(v("1.41"))), v("1.44"));
         assert_eq!(advertised(Some(v("1.47"))), v("1.47"));
-        assert_eq!(advertised(Some(v("1.60"))), v("1.55"));
+        assert_eq!(advertised(Some(v("1.60"))), v("1.57"));
         assert_eq!(advertised(None), v("1.44"));
         assert_eq!(for_engine(v("1.53"), v("1.12"), v("1.41")), v("1.41"));
         assert_eq!(for_engine(v("1.24"), v("1.40"), v("1.52")), v("1.40"));

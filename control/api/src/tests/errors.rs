@@ -99,7 +99,7 @@ async fn bad_requests_return_swarm_errors() {
     job["UpdateConfig"] = json!({});
     let cases = [
         ("GET", "/v1.23/services", Value::Null, 400, "client version 1.23 is too old. Minimum supported API version is 1.24, please upgrade your client to a newer version".to_string()),
-        ("GET", "/v1.99/services", Value::Null, 400, "client version 1.99 is too new. Maximum supported API version is 1.55".to_string()),
+        ("GET", "/v1.99/services", Value::Null, 400, "client version 1.99 is too new. Maximum supported API version is 1.57".to_string()),
         ("GET", "/services/none", Value::Null, 404, "service none not found".to_string()),
         ("DELETE", "/services/none", Value::Null, 404, "service none not found".to_string()),
         ("GET", "/tasks/none", Value::Null, 404, "task none not found".to_string()),

@@ -32,21 +32,21 @@ async fn only_the_engines_requests_may_be_newer_than_skep() {
     let range = json!({"ApiVersion": "1.60", "MinAPIVersion": "1.44"});
     server.engine.respond_with("GET /version", 200, range);
     server.engine.respond_with("/containers/json", 200, json!([]));
-    for version in ["1.54", "1.55", "1.60"] {
+    for version in ["1.54", "1.57", "1.60"] {
         let path = format!("/v{version}/containers/json");
         server.get(&path).await;
         let requests = server.engine.requests();
         assert!(requests.contains(&format!("GET {path} ")), "{requests:?}");
     }
-    server.get("/v1.55/services").await;
-    for (path, newest) in [("/v1.56/services", "1.55"), ("/v1.61/containers/json", "1.60")] {
+    server.get("/v1.57/services").await;
+    for (path, newest) in [("/v1.58/services", "1.57"), ("/v1.61/containers/json", "1.60")] {
         let (status, response) = server.call("GET", path, None).await;
         let message = response["message"].as_str().unwrap();
         assert!(status == 400 && message.ends_with(newest), "{path}: {response}");
     }
     assert_eq!(
         get(&server, "/_ping", "*/*").await.headers()["Api-Version"],
-        "1.55"
+        "1.57"
     );
 }
 
