@@ -15,6 +15,20 @@ const BPF_PREFIXES: [&str; 2] = [
     "6,177 0 0 0,64 0 0 12,84 0 0 4294967040,21 1 0 ",
     "7,32 0 0 4294963252,7 0 0 0,64 0 0 4,116 0 0 8,21 1 0 ",
 ];
+/// The end of the rule that clears the mark on the packets of local sockets, from Engine 29.8.2.
+const CLEARING: &[&str] = &[
+    "-m",
+    "owner",
+    "--socket-exists",
+    "-m",
+    "mark",
+    "--mark",
+    "0xd0c4e3",
+    "-j",
+    "MARK",
+    "--set-xmark",
+    "0x0/0xffffffff",
+];
 /// The table that replaces the rules if the Engine's firewall backend is nftables.
 const NFT_TABLE: &str = "docker-overlay";
 
@@ -67,11 +81,13 @@ pub fn rule_deletions(saved: &str) -> Vec<Arguments> {
     let marking: Vec<VxlanRule<'_>> = marking.collect();
     let filtering = rules(saved, "filter", "INPUT").filter(|rule| rule.is_filtering(&marking));
     let mut deletions: Vec<Arguments> = filtering.map(|rule| rule.deletion()).collect();
+    let clearing = rules(saved, "mangle", "OUTPUT").filter(|rule| rule.is_clearing());
+    deletions.extend(clearing.map(|rule| rule.deletion()));
     deletions.extend(marking.iter().map(VxlanRule::deletion));
     deletions
 }
 
-/// A rule for the packets of one VXLAN network, without a match that Swarm does not use.
+/// A rule for VXLAN packets, without a match that Swarm does not use.
 struct VxlanRule<'a> {
     table: &'a str,
     /// The words after `-A`.
@@ -80,7 +96,7 @@ struct VxlanRule<'a> {
     policy: Option<&'a str>,
     /// The UDP port, and the expression that matches the network's id.
     network: (&'a str, &'a str),
-    /// The words after `-j`.
+    /// The words after `-j`, or all of [`CLEARING`].
     target: Vec<&'a str>,
 }
 
@@ -89,6 +105,8 @@ impl<'a> VxlanRule<'a> {
         let words = iptables_words(line.strip_prefix("-A ")?);
         let (policy, rest) = match words.strip_prefix(&[chain, "-p", "udp"])? {
             ["-m", "policy", "--dir", "in", "--pol", policy, rest @ ..] => (Some(*policy), rest),
+            // From 29.8.2, Swarm does not mark the packets of local sockets.
+            ["-m", "owner", "!", "--socket-exists", rest @ ..] if chain == "OUTPUT" => (None, rest),
             rest => (None, rest),
         };
         let (port, rest) = rest.strip_prefix(&["-m", "udp", "--dport"])?.split_first()?;
@@ -96,6 +114,7 @@ impl<'a> VxlanRule<'a> {
         let (id, target) = match rest {
             ["-m", "u32", "--u32", id, "-j", target @ ..] if id.starts_with(U32_PREFIX) => (id, target),
             ["-m", "bpf", "--bytecode", id, "-j", target @ ..] if is_swarms(id) => (id, target),
+            _ if rest == CLEARING => (&"", rest),
             _ => return None,
         };
         Some(Self {
@@ -109,6 +128,10 @@ impl<'a> VxlanRule<'a> {
 
     fn is_marking(&self) -> bool {
         self.target == ["MARK", "--set-xmark", MARK]
+    }
+
+    fn is_clearing(&self) -> bool {
+        self.target == CLEARING
     }
 
     fn is_filtering(&self, marking: &[Self]) -> bool {
@@ -215,6 +238,25 @@ mod tests {
                 format!("--wait 15 --table filter --delete INPUT {swarm} -j DROP"),
                 format!("--wait 15 --table mangle --delete OUTPUT {swarm} -j MARK --set-xmark {MARK}"),
             ]
+        );
+    }
+
+    /// The rules are derived from moby's source. No package of that Engine was available.
+    #[test]
+    fn rules_of_engine_29_8_2_are_deleted() {
+        let marking = format!(
+            "OUTPUT -p udp -m owner ! --socket-exists -m udp --dport 4789 -m bpf --bytecode \"{}4097\" \
+             -j MARK --set-xmark {MARK}",
+            BPF_PREFIXES[1]
+        );
+        let clearing = "OUTPUT -p udp -m udp --dport 4789 -m owner --socket-exists -m mark --mark 0xd0c4e3 \
+            -j MARK --set-xmark 0x0/0xffffffff";
+        let other = clearing.replace("0xd0c4e3", "0x7");
+        let saved = format!("*mangle\n-A {marking}\n-A {other}\n-A {clearing}\nCOMMIT\n");
+        let deletion = |rule: &str| format!("--wait 15 --table mangle --delete {}", rule.replace('"', ""));
+        assert_eq!(
+            lines(&rule_deletions(&saved)),
+            [deletion(clearing), deletion(&marking)]
         );
     }
 }
