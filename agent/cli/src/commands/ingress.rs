@@ -4,7 +4,7 @@ mod deny;
 
 use clap::Subcommand;
 use skep_client::output::Output;
-use skep_host::say;
+use skep_host::{say, say_error};
 use skep_model::api::ingress::{Ipv6Status, SetAllowList, SetIpv6};
 
 use super::json;
@@ -99,5 +99,11 @@ async fn ipv6(command: Ipv6Command) -> anyhow::Result<()> {
     };
     let response = skep_client::post(IPV6_ENDPOINT, &SetIpv6 { enabled }).await?;
     say!("{}", tables::ingress_ipv6(&response));
+    if enabled {
+        say_error!(
+            "warning: IPv4 firewall rules, also those in DOCKER-USER, do not cover IPv6 clients. \
+             To restrict both families, use 'skep ingress allow set'."
+        );
+    }
     Ok(())
 }
