@@ -320,6 +320,7 @@ impl Network {
             None => Ok(FlowHistory {
                 flows: Vec::new(),
                 warnings: vec!["the setting flow-history is off".to_string()],
+                ..FlowHistory::default()
             }),
         }
     }

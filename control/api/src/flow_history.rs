@@ -45,17 +45,30 @@ pub async fn show_all(api: &Api, query: &Query) -> ApiResult {
                 false => None,
             };
             let history = history.unwrap_or_else(|| Err(unavailable("it does not respond")));
-            contribution(&name, history, share)
+            (node_id, contribution(&name, history, share))
         });
     }
     let mut responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
     let mut all = FlowHistory::default();
-    while let Some(history) = responses.next().await {
+    while let Some((node_id, history)) = responses.next().await {
+        if is_missing(&history) {
+            let tasks = state.tasks.values().filter(|task| task.node_id == node_id);
+            let services = tasks.filter_map(|task| state.services.get(&task.service_id));
+            all.unobserved_services
+                .extend(services.map(|service| service.spec.name.clone()));
+        }
         all.flows.extend(history.flows);
         all.warnings.extend(history.warnings);
     }
     all.warnings.sort();
+    all.unobserved_services.sort();
+    all.unobserved_services.dedup();
     ok(&all)
+}
+
+/// Whether the node did not respond, or records no history. An idle node has no warning.
+fn is_missing(history: &FlowHistory) -> bool {
+    history.flows.is_empty() && !history.warnings.is_empty()
 }
 
 fn parse_age(text: &str) -> Result<Nanos, ApiError> {
@@ -81,6 +94,7 @@ fn contribution(name: &str, history: Result<FlowHistory, ApiError>, share: usize
     let mut history = history.unwrap_or_else(|error| FlowHistory {
         flows: Vec::new(),
         warnings: vec![format!("its history is missing: {}", error.message)],
+        ..FlowHistory::default()
     });
     history.warnings.truncate(1);
     if history.flows.len() > share {
@@ -122,7 +136,7 @@ mod tests {
         };
         let history = FlowHistory {
             flows: vec![flow(1, "n1"), flow(2, "other")],
-            warnings: Vec::new(),
+            ..FlowHistory::default()
         };
         let limited = contribution("n1", Ok(history), 1);
         assert_eq!(limited.flows, [flow(2, "n1")]);
@@ -132,5 +146,7 @@ mod tests {
         );
         let missing = contribution("n2", Err(unavailable("no route")), 1);
         assert_eq!(missing.warnings, ["node n2: its history is missing: no route"]);
+        assert!(is_missing(&missing));
+        assert!(!is_missing(&limited) && !is_missing(&FlowHistory::default()));
     }
 }

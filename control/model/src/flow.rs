@@ -74,4 +74,7 @@ pub struct FlowHistory {
     pub flows: Vec<Flow>,
     /// The reasons why flows may be missing.
     pub warnings: Vec<String>,
+    /// The names of the services with a task on a node whose history is missing. Only managers set it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unobserved_services: Vec<String>,
 }

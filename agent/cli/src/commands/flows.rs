@@ -14,7 +14,7 @@ use skep_client::{escape, follow};
 use skep_ebpf_loader::DropReason;
 use skep_host::{say, say_error, terminal};
 use skep_model::api::status::Status;
-use skep_model::{FLOW_RETENTION, Flow, FlowEnd, Role};
+use skep_model::{FLOW_RETENTION, Flow, FlowEnd, FlowHistory, Role};
 use tokio::time::{Instant, timeout_at};
 
 use self::suggest::Suggestions;
@@ -131,7 +131,7 @@ pub async fn run(mut options: Options) -> anyhow::Result<()> {
     let mut suggestions = Suggestions::default();
     if options.suggest {
         let age = Duration::from_nanos(FLOW_RETENTION.unsigned_abs());
-        suggestions.learn_names(history::fetch(path, age).await?);
+        suggestions.learn_names(history::fetch(path, age).await?.flows);
     }
     let mut lines = follow(path).await?;
     let default = if options.suggest {
@@ -178,10 +178,12 @@ fn print_json_line(flow: &Flow) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print_history(options: &Options, swarm: &Swarm, mut flows: Vec<Flow>) -> anyhow::Result<()> {
+fn print_history(options: &Options, swarm: &Swarm, recorded: FlowHistory) -> anyhow::Result<()> {
+    let mut flows = recorded.flows;
     flows.retain(|flow| options.matches(flow));
     if options.suggest {
         let mut suggestions = Suggestions::default();
+        suggestions.exclude(recorded.unobserved_services);
         for flow in &flows {
             suggestions.add(flow);
         }

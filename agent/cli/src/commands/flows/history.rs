@@ -12,13 +12,13 @@ use crate::commands::tables::table;
 
 /// Returns the flows that are at most `age` old, and prints the warnings about missing flows. `stream` is the
 /// path of the live flows.
-pub async fn fetch(stream: &str, age: Duration) -> anyhow::Result<Vec<Flow>> {
+pub async fn fetch(stream: &str, age: Duration) -> anyhow::Result<FlowHistory> {
     let path = format!("{stream}/history?since={}ns", age.as_nanos());
     let history: FlowHistory = skep_client::get_from_nodes(&path).await?;
     for warning in &history.warnings {
         say_error!("warning: {warning}");
     }
-    Ok(history.flows)
+    Ok(history)
 }
 
 /// Names the service instead of the task, because a flow of the history stands for all tasks.

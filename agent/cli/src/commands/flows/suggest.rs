@@ -41,6 +41,8 @@ pub struct Suggestions {
     services: BTreeMap<String, Observed>,
     /// The named destinations in the history, by client service and address.
     recorded: BTreeMap<(String, String), FlowEnd>,
+    /// The services whose traffic is partly unknown.
+    unobserved: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -64,6 +66,11 @@ impl Suggestions {
         for Flow { from, to, .. } in history {
             self.recorded.insert((from.service, to.address.clone()), to);
         }
+    }
+
+    /// Suggests nothing for these services, because labels would block the traffic that was not observed.
+    pub fn exclude(&mut self, services: Vec<String>) {
+        self.unobserved.extend(services);
     }
 
     pub fn add(&mut self, flow: &Flow) {
@@ -192,7 +199,10 @@ impl Suggestions {
             .filter(|(name, _)| service.is_none_or(|service| service == *name));
         let blocks = chosen
             .filter(|(name, _)| *name != gateway::NAME && swarm.services.contains(*name))
-            .map(|(name, observed)| observed.format(name, self.is_scanner(name), swarm));
+            .map(|(name, observed)| match self.unobserved.contains(name) {
+                true => format!("# no suggestion for {name}: the history of one of its nodes is missing"),
+                false => observed.format(name, self.is_scanner(name), swarm),
+            });
         let blocks: Vec<String> = blocks.collect();
         match blocks.is_empty() {
             true => "# no connection of a service was seen".to_string(),

@@ -225,6 +225,7 @@ impl History {
         FlowHistory {
             flows: self.flows().filter(|flow| flow.at >= start).cloned().collect(),
             warnings: overflow.iter().map(|_| warning.to_string()).collect(),
+            ..FlowHistory::default()
         }
     }
 }
@@ -274,7 +275,7 @@ mod tests {
             ..flow("web", port, 2 + i64::from(port))
         });
         history.add(scan.collect(), 20_000);
-        let FlowHistory { flows, warnings } = history.since(0);
+        let FlowHistory { flows, warnings, .. } = history.since(0);
         assert_eq!((flows.len(), warnings.len()), (MAX_KINDS, 1));
         assert!(old.iter().all(|flow| flows.contains(flow)));
         assert!(flows.iter().any(|flow| flow.to.port == 4199));

@@ -396,3 +396,12 @@ fn neither_cloud_metadata_nor_the_targets_of_a_scanner_are_opened() {
         "{text}"
     );
 }
+
+#[test]
+fn a_service_with_missing_history_gets_no_labels() {
+    let mut suggestions = suggest(&[from_web("tcp", 40_000, end("db", "10.0.1.3", 5432))]);
+    suggestions.exclude(vec!["db".to_string()]);
+    let text = |service: &str| suggestions.format(Some(service), &swarm(Vec::new()));
+    assert!(text("web").contains(EGRESS_LABEL));
+    assert!(!text("db").contains(EGRESS_LABEL));
+}
