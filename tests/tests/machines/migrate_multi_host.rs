@@ -185,7 +185,9 @@ fn roll_back_with_changes(swarm: &Swarm) -> Result<()> {
     first.sh(&format!(
         "docker service rm late; {CREATE} --name later --secret secret7 busybox"
     ))?;
-    undo(swarm)?;
+    migrate(swarm, UNDO, None)?;
+    swarm.check_worker_reaches_remote_task()?;
+    swarm.wait_until_intact(Side::Docker)?;
     let late = first
         .sh("docker service ls --format '{{.Name}}' | grep ^late; docker service rm later >/dev/null")?;
     ensure!(late == "later", "{late}");

@@ -120,6 +120,25 @@ impl Swarm {
         .map(drop)
     }
 
+    /// Pings a task's own address, which needs no IPVS. The timeout allows for gossip, and is well below the
+    /// 60 s after which a worker tries again to join it.
+    pub fn check_worker_reaches_remote_task(&self) -> Result<()> {
+        let task = "$(docker ps --quiet --filter name=monitor_agent)";
+        let template = "{{.NetworkSettings.Networks.monitor_default.IPAddress}}";
+        let address = self
+            .first()
+            .sh(&format!("docker inspect --format '{template}' {task}"))?;
+        let ping = format!("docker run --rm --network container:{task} busybox ping -c 1 -W 1 {address}");
+        let worker = self.machines.machine(3);
+        every(
+            Duration::from_secs(1),
+            "a reply from a remote task",
+            Duration::from_secs(10),
+            || worker.sh(&ping).map(Some),
+        )
+        .map(drop)
+    }
+
     fn check(&self, side: Side) -> Result<()> {
         let running = self.machines.on_all(|machine| {
             machine.sh("docker ps --filter label=com.docker.stack.namespace --format '{{.Label \"com.docker.swarm.service.name\"}}'")

@@ -6,6 +6,8 @@
 //! idempotent.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::json;
@@ -17,6 +19,8 @@ use skep_migrate_common::command::ConsentOptions;
 use skep_model::{Availability, NodeId, NodeSpec, NodeState, Role};
 use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::state::{ClusterState, node_name};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
 use super::progress_record::{Host, MigrationRecord, Phase};
@@ -32,6 +36,12 @@ use crate::engine::engine_api::EngineApi;
 use crate::engine::prune_holds::NOT_ALL_RUNNING;
 use crate::engine::retry::retry;
 use crate::engine::{docker_services, drain, undo_writer};
+
+/// The port on which the nodes of Docker Swarm tell each other about their tasks.
+const GOSSIP_PORT: u16 = 7946;
+/// Covers an election, which Docker's managers begin after 10 to 20 s.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(40);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Names = BTreeSet<String>;
 
@@ -185,12 +195,35 @@ impl Migrator {
         self.leave_skep().await?;
         self.record.moved.clear();
         say!("  returning to Docker Swarm");
-        self.broadcast(HostRequest::ReturnToDocker).await?;
+        self.return_to_docker().await?;
         self.restore_nodes().await?;
         say!("  starting the services in Docker Swarm");
         let compare = || difference(&backup.state, &self.read_old()?, only);
         undo_writer::write_with_retry(&engine_socket(None), compare).await?;
         Ok(backup)
+    }
+
+    /// Returns this manager first. A worker that starts before a manager listens for gossip tries again only
+    /// after 60 s, and reaches no remote task meanwhile (moby libnetwork/networkdb/cluster.go).
+    async fn return_to_docker(&mut self) -> anyhow::Result<()> {
+        let local = self.connection(&self.record.local_id);
+        local.call::<()>(&HostRequest::ReturnToDocker).await?;
+        // Go on after a failure, because this manager may need the other hosts for its quorum.
+        if let Err(error) = self.wait_for_gossip().await {
+            say!("  warning: tasks on different hosts may not reach each other for 90 s: {error:#}");
+        }
+        self.broadcast(HostRequest::ReturnToDocker).await
+    }
+
+    async fn wait_for_gossip(&mut self) -> anyhow::Result<()> {
+        self.unlock().await?;
+        let address = SocketAddr::new(self.record.local_host()?.address, GOSSIP_PORT);
+        retry(GOSSIP_TIMEOUT, async || {
+            let what = || format!("Docker Swarm does not listen on {address}");
+            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+            connected.with_context(what)?.map(drop).with_context(what)
+        })
+        .await
     }
 
     async fn clean_up(&mut self) -> anyhow::Result<()> {
