@@ -376,6 +376,8 @@ async fn run_steps(
         }
         ensure_no_duplicates(&observed)?;
         ensure_same_nodes(&migrator.record, &observed.old)?;
+        // A firewall may have changed since the migration began.
+        migrator.check_tunnel_ports(&observed.old).await?;
         migrator.hold_and_record(&observed).await?;
         // Retry, because the check fails while a service update is in progress.
         let observed = retry(SWARM_TIMEOUT, async || {

@@ -19,8 +19,8 @@ use crate::engine::retry::retry;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Migrator {
-    /// Does nothing if the swarm has no encrypted network. No host may be in Skep's swarm yet, because its
-    /// agent could hold the ports.
+    /// Does nothing if the swarm has no encrypted network. A host that has moved only sends probes, because
+    /// its agent may hold the ports.
     pub async fn check_tunnel_ports(&self, old: &OldSwarm) -> anyhow::Result<()> {
         let networks = encrypted_networks(old);
         if networks.is_empty() {
@@ -30,8 +30,9 @@ impl Migrator {
         let open = |host: &Host| HostRequest::OpenTunnelPorts {
             address: host.address,
         };
-        let addresses: Vec<IpAddr> = self.call_all(hosts, open).await?;
-        let addresses = hosts.iter().map(|host| &host.id).zip(addresses).collect();
+        let listeners = hosts.iter().filter(|host| !self.record.moved.contains(&host.id));
+        let addresses: Vec<IpAddr> = self.call_all(listeners.clone(), open).await?;
+        let addresses = listeners.map(|host| &host.id).zip(addresses).collect();
         let mut arrivals = hosts
             .iter()
             .map(|host| (host.id.clone(), BTreeSet::new()))
@@ -57,7 +58,8 @@ impl Migrator {
         arrivals: &mut Arrivals,
     ) -> anyhow::Result<()> {
         let hosts = &self.record.hosts;
-        let probes = missing(arrivals);
+        let mut probes = missing(arrivals);
+        probes.retain(|probe| addresses.contains_key(probe.receiver));
         let send = |host: &Host| {
             let own = probes.iter().filter(|probe| *probe.sender == host.id);
             HostRequest::SendProbes {
@@ -75,7 +77,8 @@ impl Migrator {
                 .find(|host| host.id == *id)
                 .map_or("", |host| &host.name)
         };
-        let probes = missing(arrivals);
+        let mut probes = missing(arrivals);
+        probes.retain(|probe| addresses.contains_key(probe.receiver));
         ensure!(probes.is_empty(), describe(&probes, name));
         Ok(())
     }
