@@ -37,13 +37,13 @@ use skep_host::say;
 use skep_migrate_common::command::{MigrateCommand, SourceOptions, SshOptions};
 use skep_model::recovery_requests::AddressOptions;
 
-use self::docker_daemon::{docker_swarm_dir, ensure_supported_engine, is_in_docker_swarm};
+use self::docker_daemon::{docker_swarm_dir, ensure_supported_engine, is_in_docker_swarm, saved_swarm_dir};
 use self::multi_host::MigrationRecord;
 use self::status::{State, Status};
 use self::status_report::Report;
 use self::swarm_dir_reader::SwarmReader;
 use crate::core::plan_output;
-use crate::core::translate::node_named;
+use crate::core::translate::{has_migrated_objects, node_named};
 
 /// # Errors
 /// Fails if the old swarm cannot be read, the user declines, or a step fails.
@@ -184,6 +184,13 @@ async fn status(key_file: Option<PathBuf>, ssh: SshOptions, format: Format) -> a
     }
     if single_host::is_migration_incomplete(&swarm_dir).await {
         return print(State::StepIncomplete, single_host::MIGRATION_INCOMPLETE);
+    }
+    // A rescue leaves no saved directory, and the user may have deleted it.
+    if !saved_swarm_dir(&swarm_dir).exists() && !has_migrated_objects(&agent_api::skep_state().await?.state) {
+        return print(
+            State::NotStarted,
+            "This host is in a Skep swarm that has no migrated services",
+        );
     }
     let mut status = Status::begin(State::Done, String::new(), format);
     status.report = Some(Report::read().await?);

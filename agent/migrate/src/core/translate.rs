@@ -93,6 +93,12 @@ pub fn migratable(old: &OldSwarm) -> Result<ClusterState, TranslateError> {
     Ok(build(old, &options)?.backup.state)
 }
 
+/// Whether Skep's swarm has a service from Docker Swarm, or waits for one of its hosts.
+pub fn has_migrated_objects(state: &ClusterState) -> bool {
+    state.services.values().any(|service| service.import.is_some())
+        || state.nodes.values().any(|node| node.imported_role.is_some())
+}
+
 fn check_service_names(old: &OldSwarm, options: &TranslateOptions) -> Result<(), TranslateError> {
     let allowed = options
         .allowed

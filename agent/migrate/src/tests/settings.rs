@@ -356,3 +356,15 @@ fn subnet_conflict_keeps_network_in_use() {
     assert!(state.network_named("shared").is_some() && state.network_named("unused").is_none());
     assert!(state.service_named("shop_web").is_some());
 }
+
+#[test]
+fn a_migrated_swarm_is_recognized() {
+    use crate::core::translate::has_migrated_objects;
+
+    let old = Recording::new("debian-12", "one").old();
+    let mut state = migrate_on(&old, "host1").backup.state;
+    state.nodes.clear();
+    assert!(has_migrated_objects(&state));
+    state.services.retain(|_, service| service.import.is_none());
+    assert!(!has_migrated_objects(&state));
+}
