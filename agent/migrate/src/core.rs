@@ -13,7 +13,7 @@ pub(crate) mod import;
 pub(crate) mod inventory;
 pub(crate) mod loss_notes;
 pub(crate) mod multi_host_steps;
-mod network_differences;
+pub mod network_differences;
 pub(crate) mod plan_output;
 pub(crate) mod protobuf;
 pub(crate) mod prune_protection;

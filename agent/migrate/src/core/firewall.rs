@@ -3,8 +3,6 @@
 //! The connections that hosts forward to each other during a migration bypass `DOCKER-USER`. Only an allow
 //! list protects a port then. Skep does not interpret the chain's rules, so it cannot derive that list.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use skep_migrate_common::allow_rule::AllowRule;
 use skep_model::allow_list;
@@ -21,8 +19,8 @@ pub struct HostRules {
     pub filters: Vec<String>,
     /// The output of `ip -6 -oneline route show table all`.
     pub routes_v6: String,
-    /// The names of the options on the command line of dockerd.
-    pub dockerd_flags: BTreeSet<String>,
+    /// The containers that keep Skep from replacing `docker_gwbridge`.
+    pub bridge_containers: Vec<String>,
 }
 
 impl HostRules {

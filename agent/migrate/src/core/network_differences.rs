@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use serde_json::Value;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, networks_of};
@@ -101,17 +102,33 @@ fn setting_tokens(container: &ContainerSpec) -> Vec<String> {
 
 fn host_differences(host: &HostRules) -> Vec<String> {
     let mut notes = Vec::new();
-    for flag in ["--dns", "--dns-search", "--dns-opt", "--host-gateway-ip"] {
-        if host.dockerd_flags.contains(flag) {
-            notes.push(format!(
-                "dockerd {flag} will not apply to tasks: move it to /etc/docker/daemon.json"
-            ));
-        }
+    if !host.bridge_containers.is_empty() {
+        notes.push(format!(
+            "Skep must replace {GATEWAY_BRIDGE}, but these containers are connected to it: {}. Until you \
+             disconnect them, host ports stay closed. So does the routing mesh, if the host has firewall rules of its own",
+            host.bridge_containers.join(", ")
+        ));
     }
     if !gwbridge_subnets(&host.routes_v6).is_empty() {
         notes.push(format!("{GATEWAY_BRIDGE} has IPv6, but containers will reach the outside by IPv6 only from overlay networks that have IPv6"));
     }
     notes
+}
+
+/// Reads the Engine's description of `docker_gwbridge`. Omits Swarm's own endpoints, which go away with it.
+pub fn directly_connected(bridge: &Value) -> Vec<String> {
+    let endpoints = bridge["Containers"].as_object().into_iter().flatten();
+    let names = endpoints.filter_map(|(_, endpoint)| endpoint["Name"].as_str());
+    names
+        .filter(|name| !is_swarm_endpoint(name))
+        .map(String::from)
+        .collect()
+}
+
+/// The prefix alone is not enough, because a user may call a container `gateway_app`.
+fn is_swarm_endpoint(name: &str) -> bool {
+    let is_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name == "gateway_ingress-sbox" || name.strip_prefix("gateway_").is_some_and(is_id)
 }
 
 fn gwbridge_subnets(routes: &str) -> Vec<IpNet> {
@@ -161,7 +178,13 @@ mod tests {
         };
         assert!(host_differences(&host).is_empty());
         host.routes_v6 += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
-        host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
+        let bridge = serde_json::json!({"Containers": {
+            "1": {"Name": "gateway_ingress-sbox"},
+            "2": {"Name": "gateway_0123456789ab"},
+            "3": {"Name": "gateway_app"},
+        }});
+        host.bridge_containers = directly_connected(&bridge);
+        assert_eq!(host.bridge_containers, ["gateway_app"]);
         assert_eq!(host_differences(&host).len(), 2);
     }
 }

@@ -1,14 +1,19 @@
-//! Reads this host's iptables rules, routes and dockerd options. `core/firewall.rs` and
+//! Reads this host's iptables rules, routes and gateway bridge. `core/firewall.rs` and
 //! `core/network_differences.rs` evaluate them.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
+use skep_docker::engine::Engine;
+use skep_host::core::iptables::GATEWAY_BRIDGE;
+use skep_host::docker_socket::engine_socket;
 use skep_host::io::firewall::{iptables_save, run};
 use skep_host::io::system::hostname;
+use skep_host::say_error;
 
+use super::engine_api::EngineApi;
 use crate::core::firewall::HostRules;
+use crate::core::network_differences::directly_connected;
 
 /// Reads this host's firewall and routes.
 pub async fn host_rules() -> anyhow::Result<HostRules> {
@@ -19,27 +24,26 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
             .context("the command ip is missing: install iproute2")?,
         false => String::new(),
     };
+    // A rescue's plan and a resumed command must work while Docker is stopped.
+    let bridge_containers = bridge_containers().await.unwrap_or_else(|error| {
+        say_error!("warning: the containers on {GATEWAY_BRIDGE} cannot be checked: {error:#}");
+        Vec::new()
+    });
     Ok(HostRules {
         host: hostname()?,
         filters: iptables_save().await?,
         routes_v6,
-        dockerd_flags: dockerd_flags().context("read the command line of dockerd")?,
+        bridge_containers,
     })
 }
 
-/// Returns the names of dockerd's command-line options, or nothing if dockerd is not running. Values are
-/// omitted, because they may contain passwords.
-fn dockerd_flags() -> std::io::Result<BTreeSet<String>> {
-    let read = |path: &str| skep_common::default_if_not_found(std::fs::read_to_string(path));
-    let Ok(pid) = read("/var/run/docker.pid")?.trim().parse::<u32>() else {
-        return Ok(BTreeSet::new());
-    };
-    let command = read(&format!("/proc/{pid}/cmdline"))?;
-    let names = command
-        .split('\0')
-        .filter_map(|argument| argument.split('=').next());
-    Ok(names
-        .filter(|name| name.starts_with("--"))
-        .map(String::from)
-        .collect())
+/// Returns none with Docker's iptables backend, where ports work without a new bridge.
+async fn bridge_containers() -> anyhow::Result<Vec<String>> {
+    if !Engine::new(engine_socket(None)).info().await?.uses_nftables {
+        return Ok(Vec::new());
+    }
+    let bridge = EngineApi::local()
+        .find(&format!("/networks/{GATEWAY_BRIDGE}"))
+        .await?;
+    Ok(bridge.as_ref().map(directly_connected).unwrap_or_default())
 }
