@@ -100,7 +100,7 @@ pub struct SourceOptions {
     /// Also include the last changes, which a majority of the old managers may not have confirmed
     #[arg(long)]
     pub with_unconfirmed: bool,
-    /// Who may connect to published ports, required if DOCKER-USER has rules: `all`, or networks separated
+    /// Who may connect to published ports, required for UNRESOLVED services: `all`, or networks separated
     /// by commas. Can be repeated
     #[arg(long, value_name = "[SERVICE=]NETWORKS")]
     pub allow: Vec<AllowRule>,

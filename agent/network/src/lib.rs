@@ -77,6 +77,7 @@ mod teardown;
 pub use driver::io::local_networks::remove_local_networks;
 pub use driver::io::state::{Driver, DriverError};
 pub use error::NetworkError;
+pub use firewall::core::docker_user::has_rules as has_refusing_rules;
 pub use inputs::{DesiredNetworkState, NetworkConfig, TlsIdentity};
 pub use network::Network;
 pub use start::{remove_driver_socket, serve_driver, start};

@@ -10,7 +10,7 @@ use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
-use super::firewall::HostRules;
+use super::firewall::{HostRules, gwbridge_subnets};
 
 pub fn differences(state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
     let mut notes = Vec::new();
@@ -129,18 +129,6 @@ pub fn directly_connected(bridge: &Value) -> Vec<String> {
 fn is_swarm_endpoint(name: &str) -> bool {
     let is_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     name == "gateway_ingress-sbox" || name.strip_prefix("gateway_").is_some_and(is_id)
-}
-
-fn gwbridge_subnets(routes: &str) -> Vec<IpNet> {
-    let subnet = |route: &str| match route.split_whitespace().collect::<Vec<_>>()[..] {
-        [subnet, "dev", GATEWAY_BRIDGE, ..] if !subnet.starts_with("fe80:") => subnet.parse::<IpNet>().ok(),
-        _ => None,
-    };
-    routes
-        .lines()
-        .filter_map(subnet)
-        .filter(|subnet| !subnet.addr().is_multicast())
-        .collect()
 }
 
 #[cfg(test)]

@@ -47,6 +47,10 @@ pub fn render(old: &OldSwarm, translated: &Translation) -> String {
             "Rules in DOCKER-USER, which forwarded connections bypass during the migration",
             translated.firewall.rules.clone(),
         ),
+        (
+            "IPv6 clients that lose access",
+            translated.firewall.ipv6_losses.clone(),
+        ),
         ("Allow lists", translated.firewall.allow_lists.clone()),
         (
             "UNRESOLVED: the migration does not start without --allow",

@@ -9,7 +9,7 @@ use crate::core::translate::Translation;
 pub fn check_consent(consent: &ConsentOptions, translated: &Translation) -> anyhow::Result<()> {
     ensure!(
         translated.firewall.unresolved.is_empty(),
-        "DOCKER-USER has rules, which forwarded connections bypass during the migration: use --allow to specify who may connect to the services that the plan lists as UNRESOLVED"
+        "the migration would bypass rules in DOCKER-USER, or cut off IPv6 clients: use --allow to specify who may connect to the services that the plan lists as UNRESOLVED"
     );
     Ok(translated.notes.check(&consent.accept_loss)?)
 }

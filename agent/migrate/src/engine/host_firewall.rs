@@ -12,7 +12,7 @@ use skep_host::io::system::hostname;
 use skep_host::say_error;
 
 use super::engine_api::EngineApi;
-use crate::core::firewall::HostRules;
+use crate::core::firewall::{HostRules, gwbridge_subnets};
 use crate::core::network_differences::directly_connected;
 
 /// Reads this host's firewall and routes.
@@ -24,6 +24,10 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
             .context("the command ip is missing: install iproute2")?,
         false => String::new(),
     };
+    let filter_v6 = match gwbridge_subnets(&routes_v6).is_empty() {
+        true => None,
+        false => run("ip6tables-save", &["-t", "filter"]).await?,
+    };
     // A rescue's plan and a resumed command must work while Docker is stopped.
     let bridge_containers = bridge_containers().await.unwrap_or_else(|error| {
         say_error!("warning: the containers on {GATEWAY_BRIDGE} cannot be checked: {error:#}");
@@ -32,6 +36,7 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
     Ok(HostRules {
         host: hostname()?,
         filters: iptables_save().await?,
+        filter_v6,
         routes_v6,
         bridge_containers,
     })
