@@ -125,6 +125,7 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
     let (output, replies) = with_requests(swarm, || {
         migrate(swarm, "run machine3 --yes", None)?;
         deploy_meanwhile(swarm)?;
+        resume_refuses_a_closed_tunnel_port(swarm)?;
         migrate(swarm, RUN, None)
     })?;
     let failed: Vec<_> = replies.iter().filter(|(_, reply)| !reply.ok).collect();
@@ -177,6 +178,23 @@ fn refuses_a_closed_tunnel_port(swarm: &Swarm) -> Result<()> {
         files == "/var/lib/docker/swarm",
         "the migration has begun: {files}"
     );
+    Ok(())
+}
+
+/// The third machine has moved, and the second is next.
+fn resume_refuses_a_closed_tunnel_port(swarm: &Swarm) -> Result<()> {
+    let second = swarm.machines.machine(2);
+    let rule = format!(
+        "INPUT -s {} -p udp --dport 7948 -j DROP",
+        swarm.machines.machine(3).address()
+    );
+    second.sh(&format!("iptables -I {rule}"))?;
+    let output = swarm.first().run(&["skep", "migrate", "run", "--yes"])?;
+    second.sh(&format!("iptables -D {rule}"))?;
+    let names_port = output
+        .stderr
+        .contains("UDP 7948 of machine2 is closed to machine3");
+    ensure!(output.code == 1 && names_port, "{output}");
     Ok(())
 }
 
