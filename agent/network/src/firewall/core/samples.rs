@@ -292,6 +292,16 @@ mod tests {
         assert!(others.is_empty(), "{others:?}");
     }
 
+    /// Shows a reviewer each change of a node's rules. Every interface is called `eth0` there.
+    #[test]
+    fn whole_ruleset() {
+        let script = host_script() + &docker_user_script();
+        insta::assert_snapshot!(crate::firewall::core::interface_names::replace_indexes(
+            &script,
+            |_| Some("eth0")
+        ));
+    }
+
     #[test]
     fn samples_cover_every_rule_kind() {
         let scripts = scripts().concat();
