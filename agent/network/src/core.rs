@@ -2,6 +2,7 @@
 
 pub mod constants;
 pub mod endpoint;
+pub(crate) mod interface_names;
 pub(crate) mod name_hash;
 pub(crate) mod netfilter;
 pub(crate) mod netlink_message;

@@ -10,7 +10,6 @@ pub(crate) mod docker_user;
 pub mod foreign_rules;
 pub(crate) mod host_port_rule;
 pub(crate) mod input_filter;
-pub(crate) mod interface_names;
 pub(crate) mod iptables_rules;
 pub(crate) mod mark_chains;
 pub(crate) mod nft_events;

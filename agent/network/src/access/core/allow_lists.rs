@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{
-    FloatingIpEntry, Protocol, PublishedEntry, PublishedTask, Tables, UplinkEntry, backend_rows, published,
+    FloatingIpEntry, Protocol, PublishedEntry, PublishedTask, Tables, backend_rows, published,
 };
 use skep_model::{Address, Assignments, PublishMode, TaskAssignment, address_ports};
 
+use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{INPUT_ACCESS, PREROUTING_ACCESS};
 use crate::core::nft_syntax::{accept_rules, family, nft_set, sorted_set};
 use crate::core::ports::{Port, ports_in_mode, protocol_name};
@@ -130,7 +131,7 @@ pub fn scoped_ports(tables: &Tables) -> impl Iterator<Item = (AddressScope, &Pub
 /// Packets from uplinks are checked here, too, because the uplink's eBPF program lets through packets that it
 /// cannot parse. Examples are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver
 /// these to a host-mode port, or to the mesh.
-pub fn chain(tables: &Tables) -> String {
+pub fn chain(tables: &Tables, names: &InterfaceNames) -> String {
     let limited: Vec<_> = scoped_ports(tables)
         .filter(|(_, entry)| !entry.allowed.is_empty())
         .collect();
@@ -155,7 +156,7 @@ pub fn chain(tables: &Tables) -> String {
     let rules = ports
         .iter()
         .map(|(key, numbers)| (key.0, dispatch_rule(*key, numbers)));
-    lists + &base_chain(tables, &Vec::from_iter(rules))
+    lists + &base_chain(tables, &Vec::from_iter(rules), names)
 }
 
 /// Returns the chains that apply `port_rules` to the packets of outside clients. Each rule comes with the
@@ -163,7 +164,7 @@ pub fn chain(tables: &Tables) -> String {
 ///
 /// An administrator's `REDIRECT` rule can lead to a host port's proxy from any other port, so the second chain
 /// runs after it. That chain exempts no containers or nodes, because their policy has seen only the other port.
-pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> String {
+pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)], names: &InterfaceNames) -> String {
     let rules = |is_dedicated: bool| -> String {
         let rules = port_rules.iter();
         let rules = rules.filter(|(scope, _)| matches!(scope, AddressScope::Address(_)) == is_dedicated);
@@ -173,11 +174,12 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
     let other_rules = rules(false);
     let dedicated = tables.floating_ips.iter().filter(|entry| entry.dedicated);
     let dedicated = accept_rules("", "daddr", &Vec::from_iter(dedicated.map(|entry| entry.address)));
-    let uplinks = interface_set(tables.uplinks.iter());
-    let primary = interface_set(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
+    let not_uplink = names.other_input(tables.uplinks.iter().map(|uplink| uplink.ifindex));
+    let primary = tables.uplinks.iter().filter(|uplink| !uplink.is_secondary);
+    let from_primary = names.input(primary.map(|uplink| uplink.ifindex));
     let nodes = tables.nodes.iter().map(|node| node.underlay);
     let nodes: Vec<IpAddr> = nodes.chain(tables.node_aliases.keys().copied()).collect();
-    let nodes = accept_rules(&format!("iif {primary} "), "saddr", &nodes);
+    let nodes = accept_rules(&format!("{from_primary} "), "saddr", &nodes);
     // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets
     // its connection. The client then sends its own reset, which must reach the task to close the connection.
     format!(
@@ -185,7 +187,7 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
 \t\t{PREROUTING_ACCESS}
 \t\tiifname {{ \"lo\", \"{HOST_NAME}\" }} accept
 {nodes}\t\tiifgroup {ENDPOINT_GROUP} accept
-\t\tmeta iifkind \"bridge\" iif != {uplinks} accept
+\t\tmeta iifkind \"bridge\" {not_uplink} accept
 \t\tct direction reply accept
 \t\ttcp flags & (syn | rst) == rst accept
 {dedicated_rules}{dedicated}{other_rules}\t}}
@@ -197,11 +199,6 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)]) -> Str
 {dedicated_rules}{dedicated}{other_rules}\t}}
 "
     )
-}
-
-/// Formats the uplinks as an nft set. Without uplinks, returns `{ 0 }`, which matches no interface.
-fn interface_set<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
-    sorted_set(uplinks.map(|uplink| uplink.ifindex)).unwrap_or("{ 0 }".to_string())
 }
 
 /// Returns the rule that sends each packet to the allow-list chain of its port.
@@ -322,14 +319,14 @@ mod tests {
                 allowed: Arc::new([]),
                 ..limited.clone()
             }],
-            uplinks: vec![UplinkEntry {
+            uplinks: vec![skep_ebpf_loader::UplinkEntry {
                 ifindex: 7,
                 addresses: vec!["192.0.2.1".parse().unwrap()],
-                ..UplinkEntry::default()
+                ..Default::default()
             }],
             ..Tables::default()
         };
-        assert_eq!(chain(&tables), "");
+        assert_eq!(chain(&tables, &InterfaceNames::default()), "");
         tables
             .published
             .extend((1..=10_000).map(|published_port| PublishedEntry {
@@ -338,7 +335,7 @@ mod tests {
                 allowed: limited.allowed.to_vec().into(),
                 ..limited.clone()
             }));
-        let text = chain(&tables);
+        let text = chain(&tables, &InterfaceNames::default());
         assert!(text.lines().count() < 30);
         assert!(text.contains("ip saddr 10.0.0.0/8 accept\n\t\tcounter drop"));
         assert!(text.contains("udp dport vmap { 1 : goto skep_allowed_0, 2 : goto skep_allowed_0,"));

@@ -12,12 +12,13 @@ use skep_ebpf_loader::Tables;
 
 use crate::access::core::allow_lists::AddressScope;
 use crate::core::constants::RESOLVER;
+use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{PREROUTING_ACCESS, is_confined};
-use crate::core::nft_syntax::{accept_rules, address_matches, nft_set, port_matches};
+use crate::core::nft_syntax::{accept_rules, address_matches, port_matches};
 use crate::core::ports::Port;
 
 /// Returns the nft chains; empty if no port is restricted. All bridges but `open_bridges` count as Docker's.
-pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>) -> String {
+pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>, names: &InterfaceNames) -> String {
     let mut ports: BTreeMap<(Option<IpAddr>, bool), BTreeSet<Port>> = BTreeMap::new();
     for entry in &tables.policy.restricted_ports {
         let key = (entry.floating_ip, entry.is_protected);
@@ -49,8 +50,7 @@ pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>) -> String {
     let dedicated = tables.floating_ips.iter().filter(|entry| entry.dedicated);
     let dedicated = accept_rules("", "daddr", &Vec::from_iter(dedicated.map(|entry| entry.address)));
     let to_swarm = swarm_address_rules(tables);
-    // nft has no empty sets, and no interface has the index 0.
-    let open = nft_set([0].iter().chain(open_bridges));
+    let not_open = names.other_input(open_bridges);
     format!(
         "\tchain skep_bridge_refusal {{
 \t\tmeta l4proto tcp counter reject with tcp reset
@@ -64,7 +64,7 @@ pub fn chains(tables: &Tables, open_bridges: &BTreeSet<u32>) -> String {
 {dedicated_rules}{dedicated}{shared_rules}\t}}
 \tchain skep_bridge_clients {{
 \t\t{PREROUTING_ACCESS}
-\t\tmeta iifkind \"bridge\" iif != {open} goto skep_bridge_ports
+\t\tmeta iifkind \"bridge\" {not_open} goto skep_bridge_ports
 \t}}
 "
     )
@@ -105,11 +105,11 @@ mod tests {
             }],
             ..Tables::default()
         };
-        assert_eq!(chains(&tables, &BTreeSet::new()), "");
+        assert_eq!(chains(&tables, &BTreeSet::new(), &InterfaceNames::default()), "");
         tables.policy.restricted_ports.push(port(8080, None, false));
         let protected = [port(5432, None, true), port(3306, Some(address), true)];
         tables.policy.restricted_ports.extend(protected);
-        let text = chains(&tables, &BTreeSet::new());
+        let text = chains(&tables, &BTreeSet::new(), &InterfaceNames::default());
         let expected = "\t\tip daddr 192.0.2.50 tcp dport { 3306 } goto skep_bridge_refusal
 \t\tip daddr { 192.0.2.50 } accept
 \t\ttcp dport { 8080 } ct label 115 ct direction original goto skep_bridge_to_swarm

@@ -10,8 +10,9 @@ use std::net::IpAddr;
 use skep_ebpf_loader::{CONFINED_SENDER_MARK, Tables, Workload};
 
 use crate::core::endpoint::Endpoints;
+use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::PREROUTING_FIRST;
-use crate::core::nft_syntax::{address_matches, delete_table, nft_set, port_matches};
+use crate::core::nft_syntax::{address_matches, delete_table, port_matches};
 use crate::core::ports::Port;
 use crate::links::core::interfaces::Snapshot;
 
@@ -51,17 +52,17 @@ pub fn confined_ports(ports: &BridgePorts, locals: &Endpoints, tables: &Tables) 
 }
 
 /// Returns the script that replaces the table of the first step, or removes it if `senders` is empty.
-pub fn script(senders: &BTreeSet<u32>) -> String {
+pub fn script(senders: &BTreeSet<u32>, names: &InterfaceNames) -> String {
     let removal = delete_table(&format!("bridge {TABLE_NAME}"));
     if senders.is_empty() {
         return removal;
     }
-    let senders = nft_set(senders);
+    let from_senders = names.input(senders);
     format!(
         "{removal}table bridge {TABLE_NAME} {{
 \tchain {TABLE_CHAIN} {{
 \t\t{PREROUTING_FIRST}
-\t\tiif {senders} meta mark set {CONFINED_SENDER_MARK:#x}
+\t\t{from_senders} meta mark set {CONFINED_SENDER_MARK:#x}
 \t}}
 }}
 "

@@ -12,6 +12,7 @@ use skep_ebpf_loader::{Tables, published};
 use skep_model::{Assignments, DenyList, DenyListChanges};
 
 use crate::access::core::allow_lists::{base_chain, scoped_ports};
+use crate::core::interface_names::InterfaceNames;
 use crate::core::nft_syntax::{accept_rules, delete_table, family, nft_set};
 use crate::core::ports::{protocol_name, ranges};
 use crate::peers::core::confirmed_addresses::confirmed;
@@ -80,7 +81,7 @@ impl DenyTable {
             let rule = format!("\t\t{destination} {protocol} dport {numbers} goto skep_clients\n");
             (scope, rule)
         });
-        let base = base_chain(tables, &Vec::from_iter(port_rules));
+        let base = base_chain(tables, &Vec::from_iter(port_rules), &InterfaceNames::default());
         // Older versions of nft refuse networks that overlap.
         let exempt = IpNet::aggregate(&rules.exempt.iter().copied().collect());
         let exempt_rules = accept_rules("", "saddr", &exempt);

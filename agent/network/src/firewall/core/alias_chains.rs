@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use skep_ebpf_loader::{GATEWAY_MAC, GwbridgeEntry, TRACKED_MARK};
 
 use crate::bridges::core::gwbridge::first_alias;
+use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{
     DNAT_GATEWAY, INPUT_AFTER_NAT, OUTPUT_BEFORE_DNAT, POSTROUTING_LAST, PREROUTING_AFTER_DNAT, SNAT_INBOUND,
 };
@@ -17,8 +18,12 @@ fn alias_range(bridge: &GwbridgeEntry) -> String {
 }
 
 /// Matches the packets that come from an alias.
-pub fn from_aliases(bridge: &GwbridgeEntry) -> String {
-    format!("iif {} ip saddr {}", bridge.ifindex, alias_range(bridge))
+pub fn from_aliases(bridge: &GwbridgeEntry, names: &InterfaceNames) -> String {
+    format!(
+        "{} ip saddr {}",
+        names.input([bridge.ifindex]),
+        alias_range(bridge)
+    )
 }
 
 /// Returns the chains. `ports` are the DNAT rules for the published ports at a container's gateway.
@@ -27,19 +32,19 @@ pub fn from_aliases(bridge: &GwbridgeEntry) -> String {
 ///   Outside clients keep their address.
 /// - Replies and connections to published ports get [`TRACKED_MARK`]. The data plane drops all other packets
 ///   to an alias, unless the host itself sends them.
-pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str) -> String {
-    let index = bridge.ifindex;
+pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str, names: &InterfaceNames) -> String {
+    let (from_bridge, to_bridge) = (names.input([bridge.ifindex]), names.output([bridge.ifindex]));
     let address = bridge.address.addr();
     let range = alias_range(bridge);
-    let from_aliases = from_aliases(bridge);
-    let to_aliases = format!("oif {index} ip daddr {range}");
+    let from_aliases = from_aliases(bridge, names);
+    let to_aliases = format!("{to_bridge} ip daddr {range}");
     // The data plane gives this source only to the packets for a container's gateway.
     let gateway_mac = GATEWAY_MAC.map(|byte| format!("{byte:02x}")).join(":");
     // The kernel routes no packet with an address in 127.0.0.0/8 through the bridge. So a client on the
     // loopback has the bridge's address while its packets are routed. The alternative, `route_localnet`, would
     // expose the loopback to the bridge whenever the firewall is flushed.
     let loopback_reply =
-        format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
+        format!("{from_bridge} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
     format!(
         "\tchain skep_gateway {{
 {ports}\t\tmeta nfproto ipv4 dnat ip to {address}
@@ -95,9 +100,9 @@ pub fn with_loopback_clients(bridge: Option<&GwbridgeEntry>, rules: &str) -> Str
 
 /// Returns the rule that closes the bridge, except for published ports. It also protects the containers of
 /// other drivers there, because Docker's own rules do not (`agent/docker/src/engine/gwbridge.rs`).
-pub fn forward_rule(bridge: &GwbridgeEntry) -> String {
-    let index = bridge.ifindex;
-    format!("\t\toif {index} meta nfproto ipv4 ct state new ct status & dnat == 0 counter drop\n")
+pub fn forward_rule(bridge: &GwbridgeEntry, names: &InterfaceNames) -> String {
+    let to_bridge = names.output([bridge.ifindex]);
+    format!("\t\t{to_bridge} meta nfproto ipv4 ct state new ct status & dnat == 0 counter drop\n")
 }
 
 /// Returns the SNAT rule for connections from containers on Docker's bridges to `docker run -p` ports.
@@ -107,9 +112,7 @@ pub fn forward_rule(bridge: &GwbridgeEntry) -> String {
 /// The new source is the network address of `docker_gwbridge`, which no container has. The data plane does
 /// not translate the replies to that address. They would otherwise arrive on `docker_gwbridge`, and older
 /// Engines forward nothing between two bridges.
-pub fn bridge_client_rule(bridge: &GwbridgeEntry, open_bridges: &str) -> String {
+pub fn bridge_client_rule(bridge: &GwbridgeEntry, from_bridges: &str) -> String {
     let source = bridge.address.network();
-    format!(
-        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {open_bridges} snat ip to {source}\n"
-    )
+    format!("\t\toifgroup {ENDPOINT_GROUP} {from_bridges} snat ip to {source}\n")
 }

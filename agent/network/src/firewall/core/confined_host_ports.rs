@@ -14,7 +14,7 @@ use skep_ebpf_loader::{CONFINED_BRIDGE_SOURCE, Tables};
 use skep_model::{Assignments, PublishMode, TaskAssignment, address_ports, predefined_name};
 
 use crate::core::netfilter::{FORWARD_BEFORE_FILTER, INPUT_BEFORE_FILTER, SNAT_CONFINED, is_confined};
-use crate::core::nft_syntax::{address_matches, nft_set, port_matches};
+use crate::core::nft_syntax::{address_matches, port_matches};
 use crate::core::ports::{Port, PortRecord, ports_in_mode};
 use crate::firewall::core::ruleset::{FirewallInputs, TO_HOST, confined_source};
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
@@ -30,8 +30,7 @@ pub fn chains(inputs: &FirewallInputs<'_>, assignments: &Assignments, tables: &T
     let is_confined = is_confined();
     let source = confined_source(inputs.node_index);
     let bridge_source = Ipv4Addr::from(CONFINED_BRIDGE_SOURCE);
-    // nft has no empty sets, and no interface has the index 0.
-    let open = nft_set([0].iter().chain(&inputs.open_bridges));
+    let not_open = inputs.names.other_output(&inputs.open_bridges);
     let mesh_refusals: String = port_matches(inputs.ports)
         .map(|ports| format!("\t\t{is_confined} meta nfproto ipv6 {ports} ct state new counter reject\n"))
         .collect();
@@ -51,7 +50,7 @@ pub fn chains(inputs: &FirewallInputs<'_>, assignments: &Assignments, tables: &T
 \t\t{SNAT_CONFINED}
 \t\t{is_confined} oifname \"{HOST_NAME}\" snat ip to {source}
 \t\t{is_confined} oifgroup {ENDPOINT_GROUP} snat ip to {bridge_source}
-\t\t{is_confined} meta oifkind \"bridge\" oif != {open} ct status dnat snat ip to {source}
+\t\t{is_confined} meta oifkind \"bridge\" {not_open} ct status dnat snat ip to {source}
 \t}}
 \tchain skep_confined_remote {{
 {remote_clients}\t}}

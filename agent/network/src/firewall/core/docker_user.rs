@@ -212,7 +212,7 @@ pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
 /// which even strict firewalls leave open. The administrator's rules may change the copy's mark or its
 /// priority, so both identify it.
 ///
-/// `numgen` always yields `host`. nft would list a plain index as a name (see `interface_names.rs`).
+/// `numgen` always yields `host`. nft would list a plain index as a name (see `core/interface_names.rs`).
 fn return_path(host: u32) -> String {
     let [with_df, without_df] = [ADMITTED_MARK, ADMITTED_MARK | ADMITTED_WITHOUT_DF];
     let admitted = format!("{{ {with_df:#x}, {without_df:#x} }}");

@@ -13,6 +13,7 @@ use skep_ebpf_loader::{
 
 use crate::core::constants::{DNS_PORT, MESH_ADDRESS, RESOLVER};
 use crate::core::endpoint::ConnectedEndpoint;
+use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{
     DNAT_HAIRPIN, DNAT_PORTS, FORWARD_FILTER, OUTPUT_DNAT_CONNECTED_UDP, OUTPUT_DNAT_HAIRPIN,
     OUTPUT_DNAT_PORTS, OUTPUT_FILTER, OUTPUT_RAW, POSTROUTING_AFTER_SNAT, PREROUTING_RAW, SNAT_INBOUND,
@@ -40,6 +41,7 @@ pub struct FirewallInputs<'a> {
     /// False if Docker's settings leave the IPv4 clients of these ports to the proxy, or refuse them.
     pub forwards_host_ports: bool,
     pub gwbridge: Option<&'a GwbridgeEntry>,
+    pub names: InterfaceNames,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
     pub open_bridges: BTreeSet<u32>,
     /// The indexes of the bridges that only switch the LAN's frames. br_netfilter shows those to the rules.
@@ -132,24 +134,27 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let placeholders = placeholder_range();
     let to_containers = port_rules(inputs, TO_HOST, |local| local.address);
     let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
-    // nft has no empty sets, and no interface has the index 0.
-    let open = nft_set([0].iter().chain(&inputs.open_bridges));
-    let switching = nft_set([0].iter().chain(&inputs.switching_bridges));
-    let is_forged = format!("meta iifkind \"bridge\" iif != {switching} fib saddr . iif oif missing");
+    let names = &inputs.names;
+    let from_bridges = format!(
+        "meta iifkind \"bridge\" {}",
+        names.other_input(&inputs.open_bridges)
+    );
+    let not_switching = names.other_input(&inputs.switching_bridges);
+    let is_forged = format!("meta iifkind \"bridge\" {not_switching} fib saddr . iif oif missing");
     let gwbridge = inputs.gwbridge.map_or_else(String::new, |bridge| {
         let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
-        alias_chains::chains(bridge, inputs.node_address, &ports)
+        alias_chains::chains(bridge, inputs.node_address, &ports, names)
     });
     let bridge_clients = inputs.gwbridge.map_or_else(String::new, |bridge| {
-        alias_chains::bridge_client_rule(bridge, &open)
+        alias_chains::bridge_client_rule(bridge, &from_bridges)
     });
     let to_gwbridge = inputs
         .gwbridge
-        .map_or_else(String::new, alias_chains::forward_rule);
+        .map_or_else(String::new, |bridge| alias_chains::forward_rule(bridge, names));
     let host_clients = alias_chains::with_loopback_clients(inputs.gwbridge, "\t\tjump skep_host_ports\n");
     // The packets of a container that has no alias, and all IPv6 packets, arrive on the container's veth.
     let mut containers = vec![format!("iifgroup {ENDPOINT_GROUP}")];
-    containers.extend(inputs.gwbridge.map(from_aliases));
+    containers.extend(inputs.gwbridge.map(|bridge| from_aliases(bridge, names)));
     let from_containers = |rule: &str| -> String {
         let rules = containers.iter().map(|source| format!("\t\t{source} {rule}\n"));
         rules.collect()
@@ -159,13 +164,14 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
         "oifgroup != {ENDPOINT_GROUP} oifname != \"{HOST_NAME}\" masquerade"
     ));
     let to_bridges = from_containers(&format!(
-        "meta oifkind \"bridge\" oif != {open} goto skep_to_bridge"
+        "meta oifkind \"bridge\" {} goto skep_to_bridge",
+        names.other_output(&inputs.open_bridges)
     ));
     let node = inputs.node_address;
     let group = ENDPOINT_GROUP;
     let data_path_port = inputs.data_path_port;
     let extra_chains = &inputs.extra_chains;
-    let hairpin = hairpin_chains(inputs, &open);
+    let hairpin = hairpin_chains(inputs, &from_bridges);
     let marks = mark_chains::chains();
     let connected_udp = connected_udp_chain(inputs);
     let loopback_ports = loopback_port_rules(inputs);
@@ -193,7 +199,7 @@ table inet {TABLE} {{
 {connected_udp}{gwbridge}\tchain skep_prerouting {{
 \t\t{DNAT_PORTS}
 \t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
-{to_mesh}{container_clients}\t\tmeta iifkind \"bridge\" iif != {open} goto skep_host_ports_direct
+{to_mesh}{container_clients}\t\t{from_bridges} goto skep_host_ports_direct
 \t\tgoto skep_host_ports
 \t}}
 \tchain skep_output {{
@@ -295,7 +301,7 @@ pub fn placeholder_range() -> String {
 /// Returns the hairpin NAT chains, which let a host behind NAT and its containers reach the host's public
 /// address. Many routers do not send such packets back to the host. The rules must not match packets from
 /// outside: those would bypass the allow lists, which cover only the addresses on the host's interfaces.
-fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
+fn hairpin_chains(inputs: &FirewallInputs<'_>, from_bridges: &str) -> String {
     let Some(public) = inputs.public_address else {
         return String::new();
     };
@@ -306,7 +312,7 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     let from_aliases = inputs.gwbridge.map_or_else(String::new, |bridge| {
         format!(
             "\t\tip daddr {public} {} goto skep_hairpin\n",
-            from_aliases(bridge)
+            from_aliases(bridge, &inputs.names)
         )
     });
     format!(
@@ -319,7 +325,7 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
 \tchain skep_hairpin_in {{
 \t\t{DNAT_HAIRPIN}
 {from_aliases}\t\tip daddr {public} iifgroup {ENDPOINT_GROUP} goto skep_hairpin
-\t\tip daddr {public} meta iifkind \"bridge\" iif != {open_bridges} goto skep_hairpin_bridges
+\t\tip daddr {public} {from_bridges} goto skep_hairpin_bridges
 \t}}
 \tchain skep_hairpin_out {{
 \t\t{OUTPUT_DNAT_HAIRPIN}
@@ -427,6 +433,7 @@ impl<'a> FirewallInputs<'a> {
             locals: Vec::new(),
             forwards_host_ports: true,
             gwbridge: None,
+            names: InterfaceNames::default(),
             open_bridges: BTreeSet::new(),
             switching_bridges: BTreeSet::new(),
             node_address: Ipv4Addr::new(192, 0, 2, 1),

@@ -17,6 +17,7 @@ use skep_model::{Assignments, NetworkId, PortConfig, PublishMode, TaskAssignment
 use crate::access::core::deny_list::{self, DenyTable, InstalledTable};
 use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
 use crate::core::endpoint::ConnectedEndpoint;
+use crate::core::interface_names::InterfaceNames;
 use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::rate_limit;
 use crate::dns::core::redirect::{Redirect, dns_redirect_script};
@@ -41,7 +42,7 @@ const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 pub fn scripts() -> [String; 7] {
     let outside = [IpAddr::V4(NODE), IpAddr::V6(NODE_V6)];
     [
-        host_script(),
+        host_script("lo"),
         rate_limit::script(&BTreeSet::from(outside)),
         dns_redirect_script(Redirect::Nat),
         dns_redirect_script(Redirect::Stateless),
@@ -107,7 +108,8 @@ pub fn forwarding_table() -> HostTable {
     HostTable { own: NODE, table }
 }
 
-fn host_script() -> String {
+fn host_script(interface: &str) -> String {
+    let names = InterfaceNames([(LOOPBACK_INDEX, interface.to_string())].into());
     let port = |protocol, number| Port { protocol, number };
     let ports = [port(Protocol::Tcp, 80), port(Protocol::Udp, 514)];
     let dedicated = DedicatedPort {
@@ -139,13 +141,14 @@ fn host_script() -> String {
         open_bridges: BTreeSet::from([LOOPBACK_INDEX]),
         switching_bridges: BTreeSet::from([LOOPBACK_INDEX]),
         node_address: NODE,
+        names: names.clone(),
         node_index: 1,
         data_path_port: 4789,
         public_address: Some(FLOATING_IP.into()),
-        extra_chains: allow_lists::chain(&allow_list_tables())
-            + &bridge_clients::chains(&protected_port_tables(), &BTreeSet::new())
-            + &source_port_remap::chains(&source_port_tables())
-            + &host_ports_ipv6::chain(&ipv6_forwards, &allow_list_tables())
+        extra_chains: allow_lists::chain(&allow_list_tables(), &names)
+            + &bridge_clients::chains(&protected_port_tables(), &BTreeSet::new(), &names)
+            + &source_port_remap::chains(&source_port_tables(), &names)
+            + &host_ports_ipv6::chain(&ipv6_forwards, &allow_list_tables(), &names)
             + &ipv6_hairpin::chains(&BTreeSet::from(ports), &allow_list_tables()),
     };
     let confined = confined_host_ports::chains(&inputs, &Assignments::default(), &allow_list_tables());
@@ -295,11 +298,7 @@ mod tests {
     /// Shows a reviewer each change of a node's rules. Every interface is called `eth0` there.
     #[test]
     fn whole_ruleset() {
-        let script = host_script() + &docker_user_script();
-        insta::assert_snapshot!(crate::firewall::core::interface_names::replace_indexes(
-            &script,
-            |_| Some("eth0")
-        ));
+        insta::assert_snapshot!(host_script("eth0") + &docker_user_script());
     }
 
     #[test]
@@ -318,7 +317,7 @@ mod tests {
             "meta nfproto ipv6 fib daddr type {",
             "ip saddr { 192.0.2.1 } accept",
             "tcp masquerade to :",
-            "iif { 1 } meta l4proto udp masquerade to : udp sport map { 5060 : 5061 }",
+            "iifname { \"lo\" } meta l4proto udp masquerade to : udp sport map { 5060 : 5061 }",
             "tcp dport { 8090 } goto skep_bridge_to_swarm",
             "dnat to jhash ip saddr",
             "ct original zone set",

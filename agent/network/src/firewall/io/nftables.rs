@@ -6,6 +6,7 @@ use skep_model::api::advice::Advice;
 
 use crate::NetworkError;
 use crate::access::core::{confined_bridges, deny_list};
+use crate::core::interface_names::InterfaceNames;
 use crate::core::problems::{Problem, Problems};
 use crate::dns::core::rate_limit;
 use crate::firewall::core::ruleset::TABLE;
@@ -79,7 +80,7 @@ pub async fn remove() -> Result<(), ToolError> {
     let mut script =
         format!("{dns_removal}{deny_removal}{user_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
     if has_bridge_table().await? {
-        script += &confined_bridges::script(&BTreeSet::new());
+        script += &confined_bridges::script(&BTreeSet::new(), &InterfaceNames::default());
     }
     nft::apply("remove table skep", &script).await
 }

@@ -9,8 +9,8 @@ use std::net::Ipv6Addr;
 use skep_ebpf_loader::Tables;
 
 use crate::core::endpoint::{ConnectedEndpoint, Endpoints};
+use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::DNAT_PORTS;
-use crate::core::nft_syntax::sorted_set;
 use crate::core::ports::{Port, PortRecord, protocol_name};
 
 /// What a container offers to IPv6 clients.
@@ -74,16 +74,16 @@ fn container_port(record: PortRecord) -> Port {
 
 /// Returns the nft chain for `forwards`; empty if there are none. Clients on this node and link-local
 /// connections stay with the proxy, because the container's replies could not be routed to them.
-pub fn chain(forwards: &[Ipv6Forward], tables: &Tables) -> String {
-    let uplinks = sorted_set(tables.uplinks.iter().map(|uplink| uplink.ifindex));
-    let Some(uplinks) = uplinks.filter(|_| !forwards.is_empty()) else {
+pub fn chain(forwards: &[Ipv6Forward], tables: &Tables, names: &InterfaceNames) -> String {
+    if forwards.is_empty() || tables.uplinks.is_empty() {
         return String::new();
-    };
+    }
+    let not_uplink = names.other_input(tables.uplinks.iter().map(|uplink| uplink.ifindex));
     let rules: String = forwards.iter().map(rule).collect();
     format!(
         "\tchain skep_ipv6_clients {{
 \t\t{DNAT_PORTS}
-\t\tiif != {uplinks} accept
+\t\t{not_uplink} accept
 \t\tip6 saddr fe80::/10 accept
 \t\tip6 daddr fe80::/10 accept
 {rules}\t}}

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
 
+use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{SNAT_SOURCE_PORTS, SOURCE_PORT_ZONE};
 use crate::core::nft_syntax::{nft_set, port_set, sorted_set};
 use crate::core::ports::protocol_name;
@@ -28,7 +29,7 @@ const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 /// interfaces, such as a VPN, may or may not be masqueraded, so the rules detect it at run time. If a
 /// masqueraded packet would leave with a published source port, the rules drop it and remember the interface
 /// that it came from. The sender's next packet then gets another port.
-pub fn chains(tables: &Tables) -> String {
+pub fn chains(tables: &Tables, names: &InterfaceNames) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let floating_ips = tables.floating_ips.iter().map(|entry| entry.ifindex);
     let uplinks: BTreeSet<u32> = uplinks
@@ -59,23 +60,23 @@ pub fn chains(tables: &Tables) -> String {
     if dispatch.is_empty() || uplinks.is_empty() {
         return "\tchain skep_check_snat_port {\n\t}\n".to_string();
     }
-    let uplinks = nft_set(uplinks);
+    let not_uplink = names.other_output(uplinks);
     let is_marked = format!("ct original zone {SOURCE_PORT_ZONE}");
-    let marked = marked_chain(tables);
+    let marked = marked_chain(tables, names);
     format!(
         "\tset skep_masqueraded {{
 \t\ttype iface_index . nf_proto; flags dynamic; size 4096;
 \t}}
 {remap}{marked}\tchain skep_source_ports {{
 \t\t{SNAT_SOURCE_PORTS}
-\t\toif != {uplinks} accept
+\t\t{not_uplink} accept
 \t\t{is_marked} goto skep_own_source_port
 {dispatch}\t}}
 \tchain skep_port_conflict {{
 \t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
 \t}}
 \tchain skep_check_snat_port {{
-\t\toif != {uplinks} accept
+\t\t{not_uplink} accept
 \t\t{is_marked} accept
 {check}\t}}
 "
@@ -84,20 +85,20 @@ pub fn chains(tables: &Tables) -> String {
 
 /// Returns the chain that gives a marked datagram its published port. The rules can lag behind the eBPF maps.
 /// A datagram without a rule is dropped, because its flow would otherwise keep a wrong port.
-fn marked_chain(tables: &Tables) -> String {
+fn marked_chain(tables: &Tables, names: &InterfaceNames) -> String {
     let mut rules = String::new();
     for entry in &tables.source_ports {
         let endpoints = tables.endpoints.iter();
         let endpoints = endpoints.filter(|endpoint| entry.has_endpoint(endpoint));
-        let interfaces = sorted_set(
+        let interfaces = Vec::from_iter(
             endpoints
                 .clone()
                 .filter_map(|endpoint| Some(endpoint.local?.ifindex)),
         );
-        let from_veths = interfaces.map(|interfaces| format!("iif {interfaces}"));
+        let from_veths = (!interfaces.is_empty()).then(|| names.input(&interfaces));
         let from_aliases = tables.gwbridge.as_ref().and_then(|bridge| {
             let aliases = sorted_set(endpoints.filter_map(|endpoint| bridge.alias(endpoint.address)))?;
-            Some(format!("iif {} ip saddr {aliases}", bridge.ifindex))
+            Some(format!("{} ip saddr {aliases}", names.input([bridge.ifindex])))
         });
         let ports = entry.ports.iter();
         let ports = nft_set(ports.map(|(target, published)| format!("{target} : {published}")));
@@ -170,7 +171,7 @@ mod tests {
     #[test]
     fn nothing_published_leaves_no_rule() {
         assert_eq!(
-            chains(&Tables::default()),
+            chains(&Tables::default(), &InterfaceNames::default()),
             "\tchain skep_check_snat_port {\n\t}\n"
         );
     }

@@ -4,9 +4,10 @@ use std::net::Ipv4Addr;
 
 use super::in_force;
 use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
+use crate::core::interface_names::InterfaceNames;
 use crate::core::ports::published_ports;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
-use crate::firewall::core::{confined_host_ports, docker_user, interface_names, nft_events, stale_flows};
+use crate::firewall::core::{confined_host_ports, docker_user, nft_events, stale_flows};
 use crate::firewall::io::nftables;
 use crate::host_ports::core::docker_settings::{Access, Restrictions, ipv4_access};
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
@@ -41,6 +42,8 @@ impl NetworkReconciler {
         ipv6_forwards.retain(|forward| restrictions.access(&forward.record) == Access::Forwarded);
         ipv6_forwards.retain(|_| self.features.input_filter.is_absent());
         let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
+        let links = values.snapshot.read(run).links.iter();
+        let names = InterfaceNames(links.map(|link| (link.index, link.name.clone())).collect());
         let mut inputs = FirewallInputs {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
@@ -53,12 +56,13 @@ impl NetworkReconciler {
             node_index: self.config.self_index,
             data_path_port: self.config.data_path_port,
             public_address: peer_addresses::translated_address(assignments, self.config.data_path_address),
-            extra_chains: allow_lists::chain(tables)
-                + &bridge_clients::chains(tables, values.open_bridges.read(run))
-                + &source_port_remap::chains(tables)
-                + &host_ports_ipv6::chain(&ipv6_forwards, tables)
+            extra_chains: allow_lists::chain(tables, &names)
+                + &bridge_clients::chains(tables, values.open_bridges.read(run), &names)
+                + &source_port_remap::chains(tables, &names)
+                + &host_ports_ipv6::chain(&ipv6_forwards, tables, &names)
                 + &restrictions.chain(&host_ports)
                 + &ipv6_hairpin::chains(&ipv6_ports, tables),
+            names,
         };
         let confined = confined_host_ports::chains(&inputs, assignments, tables);
         inputs.extra_chains += &confined;
@@ -68,10 +72,8 @@ impl NetworkReconciler {
         let mut script = ruleset::script(&inputs) + &docker_user::script(tables, user_rules, host);
         self.features.has_bridge_table |= !senders.is_empty();
         if self.features.has_bridge_table {
-            script += &confined_bridges::script(&senders);
+            script += &confined_bridges::script(&senders, &inputs.names);
         }
-        let snapshot = values.snapshot.read(run);
-        let script = interface_names::replace_indexes(&script, |index| Some(&snapshot.by_index(index)?.name));
         in_force(
             self.features
                 .firewall
