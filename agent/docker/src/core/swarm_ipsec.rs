@@ -4,6 +4,8 @@
 //! Swarm gives a network's VXLAN packets a mark, encrypts the packets that have this mark, and drops the
 //! network's packets that arrive in clear text (moby daemon/libnetwork/drivers/overlay/encryption.go).
 
+use skep_host::core::iptables::{ListedRule, Listing};
+
 /// Swarm's packet mark, as `ip` and `iptables-save` print it with its mask.
 const MARK: &str = "0xd0c4e3/0xffffffff";
 /// The request id of Swarm's states and policies. It is the mark in decimal.
@@ -77,6 +79,7 @@ pub fn table_deletions(listing: &str) -> Vec<Arguments> {
 ///
 /// The marking rules come last, because they identify other rules if the deletion must be repeated.
 pub fn rule_deletions(saved: &str) -> Vec<Arguments> {
+    let saved = &Listing::parse(saved);
     let marking = rules(saved, "mangle", "OUTPUT").filter(|rule| rule.is_marking());
     let marking: Vec<VxlanRule<'_>> = marking.collect();
     let filtering = rules(saved, "filter", "INPUT").filter(|rule| rule.is_filtering(&marking));
@@ -101,8 +104,8 @@ struct VxlanRule<'a> {
 }
 
 impl<'a> VxlanRule<'a> {
-    fn parse(table: &'a str, chain: &'a str, line: &'a str) -> Option<Self> {
-        let words = iptables_words(line.strip_prefix("-A ")?);
+    fn parse(table: &'a str, chain: &'a str, rule: &'a ListedRule) -> Option<Self> {
+        let words = [vec![chain], rule.words()].concat();
         let (policy, rest) = match words.strip_prefix(&[chain, "-p", "udp"])? {
             ["-m", "policy", "--dir", "in", "--pol", policy, rest @ ..] => (Some(*policy), rest),
             // From 29.8.2, Swarm does not mark the packets of local sockets.
@@ -149,24 +152,9 @@ impl<'a> VxlanRule<'a> {
     }
 }
 
-fn rules<'a>(saved: &'a str, table: &'a str, chain: &'a str) -> impl Iterator<Item = VxlanRule<'a>> {
-    let lines = saved
-        .lines()
-        .skip_while(move |line| line.strip_prefix('*') != Some(table));
-    let lines = lines.take_while(|line| *line != "COMMIT");
-    lines.filter_map(move |line| VxlanRule::parse(table, chain, line))
-}
-
-/// Splits a rule at the spaces outside of quotes, and removes the quotes.
-fn iptables_words(rule: &str) -> Vec<&str> {
-    let mut words = Vec::new();
-    for (index, part) in rule.split('"').enumerate() {
-        match index % 2 {
-            0 => words.extend(part.split_whitespace()),
-            _ => words.push(part),
-        }
-    }
-    words
+fn rules<'a>(saved: &'a Listing, table: &'static str, chain: &'a str) -> impl Iterator<Item = VxlanRule<'a>> {
+    let rules = saved.rules(table, chain).iter();
+    rules.filter_map(move |rule| VxlanRule::parse(table, chain, rule))
 }
 
 /// `ip -oneline` prints a backslash for each line break.

@@ -5,7 +5,7 @@
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
-use skep_host::core::iptables::GATEWAY_BRIDGE;
+use skep_host::core::iptables::{GATEWAY_BRIDGE, Listing};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::Finding;
 use skep_network::core::constants::RESOLVER;
@@ -210,11 +210,16 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
 /// Warns about `DOCKER-USER` rules that match less than in Swarm. In the routing mesh, the chain
 /// sees only the first packet of a TCP connection.
 fn check_docker_user(facts: &Facts) -> Option<Finding> {
-    const NEED_WHOLE_CONNECTIONS: [&str; 3] = ["-m connlimit ", "-m connbytes ", "-m string "];
-    let saved = facts.saved.iter();
-    let rules = saved.flat_map(|saved| iptables::chain_rules(saved, DOCKER_USER));
-    let found =
-        Vec::from_iter(rules.filter(|rule| NEED_WHOLE_CONNECTIONS.iter().any(|name| rule.contains(*name))));
+    const NEED_WHOLE_CONNECTIONS: [&str; 3] = ["connlimit", "connbytes", "string"];
+    let listings = Vec::from_iter(facts.saved.iter().map(|saved| Listing::parse(saved)));
+    let rules = listings
+        .iter()
+        .flat_map(|listing| listing.rules("filter", DOCKER_USER));
+    let found = rules.filter(|rule| {
+        rule.values("-m")
+            .any(|name| NEED_WHOLE_CONNECTIONS.contains(&name))
+    });
+    let found = Vec::from_iter(found.map(ToString::to_string));
     if found.is_empty() {
         return None;
     }

@@ -1,46 +1,34 @@
-//! Parses the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and
+//! Reads the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and
 //! their actions.
 
-use skep_host::core::iptables::split_words;
+use skep_host::core::iptables::{ListedRule, Listing};
 
 use super::firewall_verdict::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
 /// Parses the `filter` table, and records for each rule whether it matches `packet`. Returns `None` if the
 /// text has no such table.
 pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
-    let mut lines = saved.lines().skip_while(|line| *line != "*filter");
-    lines.next()?;
     let mut table = Table::new();
-    for line in lines.take_while(|line| *line != "COMMIT") {
-        if let Some(chain) = line.strip_prefix(':') {
-            let mut fields = chain.split(' ');
-            let name = fields.next()?;
-            let policy = fields.next()?;
-            let chain = Chain {
-                hook: (policy != "-").then(|| name.to_lowercase()),
-                drop_policy: (policy == "DROP").then(|| format!("iptables -P {name} DROP")),
-                rules: Vec::new(),
-            };
-            table.insert(name.to_string(), chain);
-        } else if let Some(rule) = line.strip_prefix("-A ") {
-            let (name, rule) = rule.split_once(' ').unwrap_or((rule, ""));
-            let rule = parse_rule(rule, line, packet);
-            table.entry(name.to_string()).or_default().rules.push(rule);
-        }
+    for listed in Listing::parse(saved).table("filter") {
+        let name = &listed.name;
+        let chain = Chain {
+            hook: listed.policy.is_some().then(|| name.to_lowercase()),
+            drop_policy: listed
+                .has_drop_policy()
+                .then(|| format!("iptables -P {name} DROP")),
+            rules: listed
+                .rules
+                .iter()
+                .map(|rule| match_rule(name, rule, packet))
+                .collect(),
+        };
+        table.insert(name.clone(), chain);
     }
-    Some(table)
+    (!table.is_empty()).then_some(table)
 }
 
-/// Rules of a chain, as `iptables-save` prints them, without `-A` and the chain's name.
-pub fn chain_rules<'a>(saved: &'a str, chain: &str) -> Vec<&'a str> {
-    let start = format!("-A {chain} ");
-    let rules = saved.lines().filter_map(|line| line.strip_prefix(&start));
-    rules.collect()
-}
-
-fn parse_rule(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
-    let words = split_words(rule);
-    let mut words = words.iter().map(String::as_str).peekable();
+fn match_rule(chain: &str, rule: &ListedRule, packet: &Packet<'_>) -> Rule {
+    let mut words = rule.words().into_iter().peekable();
     let mut match_result = RuleMatch::Yes;
     let mut action = Action::Continue;
     let mut is_inverted = false;
@@ -70,7 +58,7 @@ fn parse_rule(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
     Rule {
         match_result,
         action,
-        text: format!("iptables {line}"),
+        text: format!("iptables -A {chain} {rule}"),
     }
 }
 

@@ -8,6 +8,8 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::core::iptables::{ListedChain, Listing};
+
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the output of `iptables-save` for each variant of iptables (legacy and nft). The variant in use
@@ -27,19 +29,17 @@ pub async fn iptables_save() -> anyhow::Result<Vec<String>> {
     if has_legacy {
         for variant in ["legacy", "nft"] {
             let other = run(&format!("iptables-{variant}-save"), &["-t", "filter"]).await?;
-            all.extend(other.filter(|other| has_effect(other) && rules(other) != rules(&all[0])));
+            all.extend(other.filter(|other| is_in_use_too(&Listing::parse(other), &Listing::parse(&all[0]))));
         }
     }
     Ok(all)
 }
 
-fn has_effect(saved: &str) -> bool {
-    saved.contains("\n-A ") || saved.contains(" DROP [")
-}
-
-/// The rule lines. Omits comments, which contain timestamps.
-fn rules(saved: &str) -> Vec<&str> {
-    saved.lines().filter(|line| line.starts_with("-A ")).collect()
+fn is_in_use_too(other: &Listing, first: &Listing) -> bool {
+    let has_effect = |chain: &ListedChain| chain.has_drop_policy() || !chain.rules.is_empty();
+    let [rules, first_rules] =
+        [other, first].map(|listing| listing.chains.iter().flat_map(|chain| &chain.rules));
+    other.chains.iter().any(has_effect) && rules.ne(first_rules)
 }
 
 /// Returns the nftables ruleset as JSON, or null if `nft` is not installed.

@@ -11,6 +11,7 @@ use std::net::Ipv6Addr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_host::core::iptables::GATEWAY_BRIDGE;
+use skep_host::core::iptables::Listing;
 use skep_migrate_common::allow_rule::AllowRule;
 use skep_model::{PublishMode, allow_list, ingress_ipv6};
 use skep_network::firewall::core::foreign_rules;
@@ -36,7 +37,7 @@ pub struct HostRules {
 
 impl HostRules {
     /// The administrator's rules in `DOCKER-USER`.
-    pub fn user_rules(&self) -> Vec<&str> {
+    pub fn user_rules(&self) -> Vec<String> {
         let rules = self.filters.iter().map(String::as_str);
         rules.flat_map(foreign_rules::in_docker_user).collect()
     }
@@ -161,7 +162,9 @@ fn ipv6_losses(
         ));
     }
     let filtering = host_names(hosts, |host| {
-        host.filter_v6.as_deref().is_some_and(has_refusing_rules)
+        host.filter_v6
+            .as_deref()
+            .is_some_and(|saved| has_refusing_rules(Listing::parse(saved).rules("filter", "DOCKER-USER")))
     });
     if publishes(PublishMode::Host) && on_overlay && !filtering.is_empty() && !is_restricted(service, allowed)
     {

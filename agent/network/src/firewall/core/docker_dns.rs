@@ -4,6 +4,8 @@
 //!
 //! The names of Docker's table and chains are from moby daemon/libnetwork/resolver_unix.go.
 
+use skep_host::core::iptables::{ListedChain, Listing};
+
 use crate::core::netfilter::LOOPBACK_INGRESS;
 use crate::core::nft_syntax::delete_table;
 use crate::core::proc_net_tcp::server_ports_at;
@@ -47,16 +49,22 @@ pub fn script(udp: u16, tcp: u16) -> String {
 /// Whether the table `nat` in the output of `iptables-save` has the resolver's chains and nothing else.
 /// Another container that shares the task's namespace may have added rules.
 pub fn has_only_resolver_rules(saved: &str) -> bool {
-    // iptables omits the chains that were added with nft, and says so in a comment.
-    let is_complete = !saved.contains("`nat'");
-    let table = saved.lines().skip_while(|line| *line != "*nat").skip(1);
-    let is_builtin_chain = |line: &str| line.starts_with(':') && line.contains(" ACCEPT ");
-    let added: Vec<&str> = table
-        .take_while(|line| *line != "COMMIT")
-        .filter(|line| !is_builtin_chain(line))
-        .collect();
-    let is_dockers = |line: &&str| DOCKER_CHAINS.iter().any(|chain| line.contains(chain));
-    is_complete && !added.is_empty() && added.iter().all(is_dockers)
+    let listing = Listing::parse(saved);
+    // iptables omits the chains that were added with nft.
+    let is_complete = listing.omissions.iter().all(|(table, _)| table != "nat");
+    let is_dockers = |chain: &ListedChain| DOCKER_CHAINS.contains(&chain.name.as_str());
+    let only_jumps = |chain: &ListedChain| {
+        chain.policy.as_deref() == Some("ACCEPT")
+            && chain
+                .rules
+                .iter()
+                .all(|rule| DOCKER_CHAINS.contains(&rule.target()))
+    };
+    is_complete
+        && listing.table("nat").any(is_dockers)
+        && listing
+            .table("nat")
+            .all(|chain| is_dockers(chain) || only_jumps(chain))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use ipnet::Ipv4Net;
 use skep_ebpf_loader::{
     ADMITTED_MARK, ADMITTED_WITHOUT_DF, PublishedEntry, Tables, UNFILTERED_MARK, published,
 };
+use skep_host::core::iptables::{ListedChain, ListedRule};
 use skep_model::GWBRIDGE;
 use skep_model::api::advice::Advice;
 
@@ -71,13 +72,15 @@ impl DockerUser {
             if self.closes_mesh() {
                 text += &format!(", {CLOSED}");
             }
-            let remedy = match residents {
-                [] => "the agent replaces the network, unless it is internal or routed. See its options"
-                    .to_string(),
-                names => format!(
-                    "disconnect {} from it, so that the agent can replace it",
-                    names.join(", ")
-                ),
+            // Other nodes show only the text.
+            let remedy = if residents.is_empty() {
+                "the agent replaces the network, unless it is internal or routed. See its options"
+            } else {
+                text += &format!(
+                    ". These containers keep the agent from replacing it: {}",
+                    residents.join(", ")
+                );
+                "disconnect them from the network. See their addresses"
             };
             Problem::new(
                 text,
@@ -90,13 +93,12 @@ impl DockerUser {
     }
 }
 
-/// Whether the output of `ip6tables -S DOCKER-USER` has a rule that may refuse a packet. Other rules do not
+/// Whether the IPv6 chain `DOCKER-USER` has a rule that may refuse a packet. Other rules do not
 /// count, because IPv6 rules close ports (see [`restrict_ports`]).
-pub fn has_rules(listed: &str) -> bool {
-    let mut rules = listed
-        .lines()
-        .filter_map(|line| line.strip_prefix("-A DOCKER-USER "));
-    rules.any(|rule| !rule.ends_with("-j RETURN") && !rule.ends_with("-j ACCEPT"))
+pub fn has_rules(rules: &[ListedRule]) -> bool {
+    rules
+        .iter()
+        .any(|rule| !matches!(rule.target(), "RETURN" | "ACCEPT"))
 }
 
 /// Subjects the routing mesh's ports in `tables` to the host's rules. IPv6 clients cannot be filtered. So if
@@ -263,43 +265,34 @@ pub struct AcceptChange {
     pub missing: Vec<(usize, Vec<String>)>,
 }
 
-/// Plans [`accept_rule`] and [`jump_rule`], given the output of `iptables -S FORWARD` and whether the chain
+/// Plans [`accept_rule`] and [`jump_rule`], given the chain FORWARD and whether the chain
 /// `DOCKER-USER` exists. Without an `address`, removes the rules.
 ///
 /// Without that chain, as with Docker's nftables backend, the accept rule overrides only the host's default.
-pub fn plan_accept(forward: &str, has_chain: bool, address: Option<Ipv4Addr>) -> AcceptChange {
-    // Some versions of iptables print the comment in quotes.
-    let forward = forward.replace('"', "");
-    let rules = Vec::from_iter(
-        forward
-            .lines()
-            .filter_map(|line| line.strip_prefix("-A FORWARD ")),
-    );
-    let comment = format!("--comment {MESH_COMMENT} ");
-    let (own, others): (Vec<&str>, Vec<&str>) =
-        rules.iter().copied().partition(|rule| rule.contains(&comment));
-    let jump = others.iter().rposition(|rule| rule.ends_with("-j DOCKER-USER"));
-    let is_open = others.is_empty() && !forward.contains("-P FORWARD DROP");
+pub fn plan_accept(forward: &ListedChain, has_chain: bool, address: Option<Ipv4Addr>) -> AcceptChange {
+    let (own, others): (Vec<_>, Vec<_>) = forward
+        .rules
+        .iter()
+        .cloned()
+        .partition(|rule| rule.has_comment(MESH_COMMENT));
+    let jump = others.iter().rposition(|rule| rule.target() == "DOCKER-USER");
+    let is_open = others.is_empty() && !forward.has_drop_policy();
     let (position, desired) = match (address, jump) {
         (Some(address), Some(jump)) => (jump + 1, vec![accept_rule(address)]),
         (Some(address), None) if has_chain => (0, vec![jump_rule(address), accept_rule(address)]),
         (Some(address), None) if !is_open => {
-            let is_last = |rule: &&str| iptables_rules::is_own_rule(rule) || iptables_rules::is_default(rule);
+            let is_last =
+                |rule: &ListedRule| iptables_rules::is_own_rule(rule) || iptables_rules::is_default(rule);
             let position = others.iter().position(is_last).unwrap_or(others.len());
             (position, vec![accept_rule(address)])
         }
         _ => (0, Vec::new()),
     };
-    let lines: Vec<String> = desired.iter().map(|rule| rule.join(" ")).collect();
-    if own == lines && rules[position..].starts_with(&own) {
+    if own.iter().map(|rule| &rule.0).eq(&desired) && forward.rules[position..].starts_with(&own) {
         return AcceptChange::default();
     }
-    let stale = own
-        .iter()
-        .rev()
-        .map(|rule| Vec::from_iter(rule.split(' ').map(str::to_string)));
     AcceptChange {
-        stale: stale.collect(),
+        stale: own.into_iter().rev().map(|rule| rule.0).collect(),
         missing: (position + 1..).zip(desired).collect(),
     }
 }

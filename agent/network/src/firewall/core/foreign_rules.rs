@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skep_host::core::iptables::{GATEWAY_BRIDGE, is_docker_bridge, split_words};
+use skep_host::core::iptables::{GATEWAY_BRIDGE, ListedRule, Listing, is_docker_bridge};
 
 use crate::firewall::core::nft_listing;
 
@@ -32,8 +32,7 @@ struct Chain {
     /// Whether this is a base chain that a client of Swarm's routing mesh passes, and no NAT chain.
     is_passed: bool,
     has_drop_policy: bool,
-    /// The rules in the syntax of iptables, without `-A CHAIN`.
-    rules: Vec<String>,
+    rules: Vec<ListedRule>,
 }
 
 /// The chains by table and name. A table's name includes its family, as in `ip filter`.
@@ -55,13 +54,15 @@ pub fn in_legacy_tables(saved: &str) -> Option<String> {
 
 /// Returns the lines with foreign rules in `DOCKER-USER`, given the output of `iptables-save -t filter`. If
 /// iptables cannot list the table, returns the line that says so.
-pub fn in_docker_user(saved: &str) -> impl Iterator<Item = &str> {
-    saved
-        .lines()
-        .filter(|line| match line.strip_prefix("-A DOCKER-USER ") {
-            Some(rule) => !is_own("ip filter", DOCKER_USER, rule),
-            None => line.starts_with("# Table `filter'"),
-        })
+pub fn in_docker_user(saved: &str) -> Vec<String> {
+    let listing = Listing::parse(saved);
+    let rules = listing.rules("filter", DOCKER_USER).iter();
+    let foreign = rules.filter(|rule| !is_own("ip filter", DOCKER_USER, rule));
+    let omissions = listing.omissions.iter().filter(|(table, _)| table == "filter");
+    foreign
+        .map(|rule| format!("-A {DOCKER_USER} {rule}"))
+        .chain(omissions.map(|(_, line)| line.clone()))
+        .collect()
 }
 
 /// Whether Docker's nftables backend drops new connections to `docker_gwbridge`. No other table can override
@@ -70,18 +71,18 @@ pub fn in_docker_user(saved: &str) -> impl Iterator<Item = &str> {
 pub fn docker_filters_gwbridge(ruleset: &Value) -> Option<bool> {
     let name = format!("filter-forward-in__{GATEWAY_BRIDGE}");
     let chain = parse_nftables(ruleset).remove(&(DOCKER_TABLE.to_string(), name))?;
-    Some(chain.rules.last().is_none_or(|rule| rule != "-j ACCEPT"))
+    Some(chain.rules.last().is_none_or(|rule| rule.0 != ["-j", "ACCEPT"]))
 }
 
 fn find(chains: Chains) -> Option<(String, String)> {
     let has_docker_user = chains.contains_key(&("ip filter".to_string(), DOCKER_USER.to_string()));
     let found = chains.into_iter().find(|((table, name), chain)| {
-        let has_foreign = |rules: &[String]| rules.iter().any(|rule| !is_own(table, name, rule));
+        let has_foreign = |rules: &[ListedRule]| rules.iter().any(|rule| !is_own(table, name, rule));
         match (table.as_str(), name.as_str()) {
             ("ip filter", DOCKER_USER) => has_foreign(&chain.rules),
             // Swarm accepts its clients directly after the jump to DOCKER-USER, and so does Skep.
             ("ip filter", "FORWARD") => {
-                let jump = chain.rules.iter().rposition(|rule| rule == "-j DOCKER-USER");
+                let jump = chain.rules.iter().rposition(|rule| rule.0 == ["-j", DOCKER_USER]);
                 let without_jump = if has_docker_user { 0 } else { chain.rules.len() };
                 has_foreign(&chain.rules[..jump.unwrap_or(without_jump)])
             }
@@ -104,9 +105,8 @@ fn is_exempt(table: &str) -> bool {
 }
 
 /// Whether Skep or Docker has written the rule.
-fn is_own(table: &str, chain: &str, rule: &str) -> bool {
-    let words = split_words(rule);
-    let words = Vec::from_iter(words.iter().map(String::as_str));
+fn is_own(table: &str, chain: &str, rule: &ListedRule) -> bool {
+    let words = rule.words();
     match (table, chain, words.as_slice()) {
         ("ip filter", _, [.., "--comment", comment, "-j", "ACCEPT" | DOCKER_USER])
             if comment.starts_with("skep") =>
@@ -149,7 +149,7 @@ fn parse_nftables(ruleset: &Value) -> Chains {
                 );
         } else if let Some(rule) = object.get("rule") {
             let chain = chains.entry(key(rule, "chain")).or_default();
-            chain.rules.push(nft_listing::rule_to_iptables(rule));
+            chain.rules.push(nft_listing::read_rule(rule));
         }
     }
     chains
@@ -157,19 +157,14 @@ fn parse_nftables(ruleset: &Value) -> Chains {
 
 fn parse_iptables(saved: &str) -> Chains {
     let mut chains = Chains::new();
-    let mut table = String::new();
-    for line in saved.lines() {
-        if let Some(name) = line.strip_prefix('*') {
-            table = format!("ip {name}");
-        } else if let Some((name, policy)) = line.strip_prefix(':').and_then(|rest| rest.split_once(' ')) {
-            let chain = chains.entry((table.clone(), name.to_string())).or_default();
-            chain.has_drop_policy = policy.starts_with("DROP");
-            chain.is_passed = table != "ip nat" && matches!(name, "PREROUTING" | "FORWARD" | "POSTROUTING");
-        } else if let Some(rest) = line.strip_prefix("-A ") {
-            let (name, rule) = rest.split_once(' ').unwrap_or((rest, ""));
-            let chain = chains.entry((table.clone(), name.to_string())).or_default();
-            chain.rules.push(rule.to_string());
-        }
+    for listed in Listing::parse(saved).chains {
+        let chain = Chain {
+            is_passed: listed.table != "nat"
+                && matches!(listed.name.as_str(), "PREROUTING" | "FORWARD" | "POSTROUTING"),
+            has_drop_policy: listed.has_drop_policy(),
+            rules: listed.rules,
+        };
+        chains.insert((format!("ip {}", listed.table), listed.name), chain);
     }
     chains
 }
@@ -183,13 +178,13 @@ mod tests {
         let own = "-A DOCKER-USER -m connmark --mark 0x1 -m comment --comment \"skep-migrate\" -j ACCEPT
 -A DOCKER-USER -j RETURN
 -A FORWARD -j DROP";
-        assert_eq!(in_docker_user(own).count(), 0);
+        assert_eq!(in_docker_user(own), [""; 0]);
         for line in [
             "-A DOCKER-USER -s 192.0.2.1/32 -j RETURN",
             "-A DOCKER-USER -m comment --comment skep -j DROP",
             "# Table `filter' is incompatible, use 'nft' tool.",
         ] {
-            assert_eq!(Vec::from_iter(in_docker_user(&format!("{own}\n{line}"))), [line]);
+            assert_eq!(in_docker_user(&format!("{own}\n{line}")), [line]);
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Plans the rule in FORWARD that accepts connections to host ports before Docker's own rules see them.
 //! Docker's rules would drop them (`agent/docker/src/engine/gwbridge.rs`). `DOCKER-USER` still comes first.
 
+use skep_host::core::iptables::ListedChain;
+
 use crate::firewall::core::iptables_rules::accept_rule;
 use crate::links::core::interfaces::HOST_NAME;
 
@@ -24,27 +26,21 @@ pub struct Change {
     pub missing: Option<(usize, Vec<String>)>,
 }
 
-/// Plans the rule, given the output of `iptables -S FORWARD`. Removes it if there is no `bridge`, or if Docker
+/// Plans the rule, given the chain FORWARD. Removes it if there is no `bridge`, or if Docker
 /// has no rules after its jump to `DOCKER-USER`.
-pub fn plan(forward: &str, bridge: Option<&str>) -> Change {
-    // Some versions of iptables print the comment in quotes.
-    let forward = forward.replace('"', "");
-    let comment = format!("--comment {COMMENT} ");
+pub fn plan(forward: &ListedChain, bridge: Option<&str>) -> Change {
     let mut others = Vec::new();
     // Each copy of the rule, with the number of other rules before it.
     let mut own = Vec::new();
-    for line in forward
-        .lines()
-        .filter_map(|line| line.strip_prefix("-A FORWARD "))
-    {
-        match line.contains(&comment) {
-            true => own.push((others.len(), Vec::from_iter(line.split(' ').map(str::to_string)))),
-            false => others.push(line),
+    for rule in &forward.rules {
+        match rule.has_comment(COMMENT) {
+            true => own.push((others.len(), rule.0.clone())),
+            false => others.push(rule),
         }
     }
     let positions = || {
-        let earliest = others.iter().rposition(|line| line.ends_with("-j DOCKER-USER"))? + 1;
-        let latest = (earliest..others.len()).find(|&at| others[at].contains("-j DOCKER"))?;
+        let earliest = others.iter().rposition(|rule| rule.target() == "DOCKER-USER")? + 1;
+        let latest = (earliest..others.len()).find(|&at| others[at].target().starts_with("DOCKER"))?;
         Some(earliest..=latest)
     };
     let desired = positions().zip(bridge.map(rule));
@@ -67,7 +63,7 @@ mod tests {
     /// Returns how many rules are deleted, and where the rule is inserted.
     fn planned(rules: &[&str], bridge: Option<&str>) -> (usize, Option<usize>) {
         let lines = Vec::from_iter(rules.iter().map(|rule| format!("-A FORWARD {rule}")));
-        let change = plan(&lines.join("\n"), bridge);
+        let change = plan(&ListedChain::parse(&lines.join("\n")), bridge);
         (change.stale.len(), change.missing.map(|(number, _)| number))
     }
 

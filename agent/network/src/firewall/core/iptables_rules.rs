@@ -4,6 +4,7 @@
 //! The rules for forwarded packets override only the host's default, never a rule of the administrator. So
 //! they are not in DOCKER-USER, where every appended rule would come after them.
 
+use skep_host::core::iptables::{ListedChain, ListedRule};
 use skep_model::GWBRIDGE;
 
 use crate::core::constants::RESOLVER;
@@ -64,27 +65,21 @@ impl Chain {
     }
 }
 
-/// Whether `chain` may block packets, either by its policy or by another program's rule. `listed` is the
-/// output of `iptables -S CHAIN`.
-pub fn may_block(chain: Chain, listed: &str) -> bool {
-    let accepts = format!("-P {} ACCEPT", chain.name());
-    !listed
-        .lines()
-        .all(|line| is_own_rule(line) || line.trim().is_empty() || line == accepts)
+/// Whether a built-in chain may block packets, either by its policy or by another program's rule.
+pub fn may_block(chain: &ListedChain) -> bool {
+    chain.has_drop_policy() || !chain.rules.iter().all(is_own_rule)
 }
 
-/// Returns the chain that may block forwarded packets first, given the output of `iptables -S FORWARD`. That
+/// Returns the chain that may block forwarded packets first, given the chain FORWARD. That
 /// is DOCKER-USER if it is in use. Otherwise it is FORWARD if a rule or policy there may block packets. Such
 /// a policy may come from ufw, or from Docker before it was switched to nftables.
-pub fn first_filter(forward: &str) -> Option<Chain> {
-    let jump = format!("-j {}", Chain::DockerUser.name());
-    if forward
-        .lines()
-        .any(|line| line.ends_with(&jump) && !line.contains(MESH_COMMENT))
-    {
+pub fn first_filter(forward: &ListedChain) -> Option<Chain> {
+    let is_jump =
+        |rule: &ListedRule| rule.target() == Chain::DockerUser.name() && !rule.has_comment(MESH_COMMENT);
+    if forward.rules.iter().any(is_jump) {
         return Some(Chain::DockerUser);
     }
-    may_block(Chain::Forward, forward).then_some(Chain::Forward)
+    may_block(forward).then_some(Chain::Forward)
 }
 
 /// A change to Skep's rules in FORWARD.
@@ -96,19 +91,16 @@ pub enum ForwardChange {
     InsertAt(usize),
 }
 
-/// Plans Skep's rules in FORWARD, given the output of `iptables -S FORWARD`.
+/// Plans Skep's rules in FORWARD.
 ///
 /// The rules follow Docker's, so that every rule that restricts Docker's containers comes first. If Docker
 /// has no rules there, they follow all others. Either way, they precede the host's default (see
 /// [`is_default`]).
-pub fn plan_forward(forward: &str) -> ForwardChange {
+pub fn plan_forward(forward: &ListedChain) -> ForwardChange {
     let mut others = Vec::new();
     // For each of Skep's rules, the number of other rules before it.
     let mut positions = Vec::new();
-    for rule in forward
-        .lines()
-        .filter_map(|line| line.strip_prefix("-A FORWARD "))
-    {
+    for rule in &forward.rules {
         match is_own_rule(rule) {
             true => positions.push(others.len()),
             false => others.push(rule),
@@ -117,7 +109,9 @@ pub fn plan_forward(forward: &str) -> ForwardChange {
     let after_docker = match first_filter(forward) {
         None if positions.is_empty() => return ForwardChange::Keep,
         None => return ForwardChange::Remove,
-        Some(Chain::DockerUser) => others.iter().rposition(|rule| rule.contains("-j DOCKER")),
+        Some(Chain::DockerUser) => others
+            .iter()
+            .rposition(|rule| rule.target().starts_with("DOCKER")),
         Some(_) => None,
     };
     let after_docker = after_docker.map(|last| last + 1);
@@ -135,18 +129,17 @@ pub fn plan_forward(forward: &str) -> ForwardChange {
 
 /// Whether a rule does the work of a policy: it refuses every packet, or it is where ufw begins to log and
 /// reject the packets that none of its rules has matched.
-pub fn is_default(rule: &str) -> bool {
-    let mut words = rule.split(' ');
+pub fn is_default(rule: &ListedRule) -> bool {
+    let mut words = rule.words().into_iter();
     words.next() == Some("-j")
         && words.next().is_some_and(|target| {
             matches!(target, "DROP" | "REJECT") || target.ends_with("-after-logging-forward")
         })
 }
 
-/// Whether a line of `iptables -S` is one of [`Chain::rules`].
-pub fn is_own_rule(line: &str) -> bool {
-    // Some versions of iptables print the comment in quotes.
-    line.replace('"', "").contains(&format!("--comment {COMMENT} "))
+/// Whether a rule is one of [`Chain::rules`].
+pub fn is_own_rule(rule: &ListedRule) -> bool {
+    rule.has_comment(COMMENT)
 }
 
 /// The comment that marks our rules.
@@ -165,12 +158,10 @@ pub fn forwarded_rule() -> Vec<String> {
     accept_rule(&matches, FORWARDED_COMMENT)
 }
 
-/// Whether [`forwarded_rule`] comes before all rules of other programs in the output of `iptables -S CHAIN`.
-pub fn is_forwarded_rule_first(listed: &str) -> bool {
-    let mut rules = listed
-        .lines()
-        .filter(|line| line.starts_with("-A ") && !is_own_rule(line));
-    rules.next().is_some_and(|rule| rule.contains(FORWARDED_COMMENT))
+/// Whether [`forwarded_rule`] comes before all rules of other programs.
+pub fn is_forwarded_rule_first(chain: &ListedChain) -> bool {
+    let first = chain.rules.iter().find(|rule| !is_own_rule(rule));
+    first.is_some_and(|rule| rule.has_comment(FORWARDED_COMMENT))
 }
 
 /// The `ip6tables` arguments of the rule that accepts bridged frames. The rule must stay as long as the
@@ -193,12 +184,10 @@ mod tests {
     #[test]
     fn ufw_does_not_block_container_dns() {
         let own = "-A INPUT -d 169.254.1.53/32 -i skep+ -m comment --comment skep -j ACCEPT";
-        assert!(!may_block(Chain::Input, &format!("-P INPUT ACCEPT\n{own}\n")));
-        assert!(is_own_rule(&own.replace(" skep ", " \"skep\" ")));
-        assert!(may_block(
-            Chain::Input,
-            "-P INPUT DROP\n-A INPUT -j ufw-before-input\n"
-        ));
+        let may_block = |text: &str| may_block(&ListedChain::parse(text));
+        assert!(!may_block(&format!("-P INPUT ACCEPT\n{own}\n")));
+        assert!(!may_block(&own.replace(" skep ", " \"skep\" ")));
+        assert!(may_block("-P INPUT DROP\n-A INPUT -j ufw-before-input\n"));
         assert_eq!(Chain::Input.rules()[0][..4].join(" "), "-i skep+ -d 169.254.1.53");
     }
 
@@ -227,8 +216,12 @@ mod tests {
             // Nothing blocks packets any more, but our rules are still there.
             (&format!("-P FORWARD ACCEPT\n{own}"), None),
         ] {
-            assert_eq!(first_filter(forward), chain, "{forward}");
+            assert_eq!(first_filter(&ListedChain::parse(forward)), chain, "{forward}");
         }
+    }
+
+    fn plan_forward(text: &str) -> ForwardChange {
+        super::plan_forward(&ListedChain::parse(text))
     }
 
     /// Plans for a chain with the policy DROP. `own` stands for Skep's rules.

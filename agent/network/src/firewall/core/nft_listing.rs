@@ -1,4 +1,4 @@
-//! Rebuilds the output of `iptables -S CHAIN` from nft's listing of the chain.
+//! Reads nft's listing of a chain into the type that iptables' listing has.
 //!
 //! iptables refuses to list a chain once another program has added a rule with nft that iptables cannot
 //! express. NetBird 0.30 does that. iptables can still check, insert and delete rules in such a chain.
@@ -8,6 +8,7 @@
 //! interfaces are kept, and whether there are more conditions.
 
 use serde_json::Value;
+use skep_host::core::iptables::{ListedChain, ListedRule};
 use skep_model::GWBRIDGE;
 
 use crate::firewall::core::docker_user::{accept_rule, jump_rule};
@@ -15,38 +16,39 @@ use crate::firewall::core::host_port_rule;
 use crate::firewall::core::iptables_rules::{Chain, forwarded_rule};
 use crate::links::core::interfaces::{HOST_NAME, NAME_PREFIX};
 
-/// Converts the output of `nft --json list chain` for `chain`.
-pub fn to_iptables(chain: Chain, listing: &Value) -> String {
-    let name = chain.name();
-    let objects = listing["nftables"].as_array().into_iter().flatten();
-    let mut lines: Vec<String> = Vec::new();
-    for object in objects {
-        if let Some(policy) = object["chain"]["policy"].as_str() {
-            lines.push(format!("-P {name} {}", policy.to_uppercase()));
-        }
-        if let Some(rule) = object.get("rule") {
-            lines.push(format!("-A {name} {}", rule_to_iptables(rule)));
-        }
-    }
+/// Reads the output of `nft --json list chain` for `chain`.
+pub fn read_chain(chain: Chain, listing: &Value) -> ListedChain {
+    let objects = || listing["nftables"].as_array().into_iter().flatten();
+    let mut rules = Vec::from_iter(objects().filter_map(|object| object.get("rule")).map(read_rule));
     // The administrator's rules for Skep's interfaces may look like Skep's, which come later. Without this
     // step, every check would take them for duplicates, and fail to delete them.
     for own in Chain::Forward.rules() {
-        let own = format!("-A {name} {}", own.join(" "));
-        for line in lines.iter_mut().rev().filter(|line| **line == own).skip(1) {
-            *line = format!("-A {name} {CONDITION} -j ACCEPT");
+        for rule in rules.iter_mut().rev().filter(|rule| rule.0 == own).skip(1) {
+            rule.0 = CONDITION
+                .into_iter()
+                .chain(["-j", "ACCEPT"])
+                .map(str::to_string)
+                .collect();
         }
     }
-    lines.join("\n")
+    ListedChain {
+        table: "filter".to_string(),
+        name: chain.name().to_string(),
+        policy: objects()
+            .find_map(|object| object["chain"]["policy"].as_str())
+            .map(str::to_uppercase),
+        rules,
+    }
 }
 
-/// Converts a rule object of `nft --json`. The result omits `-A CHAIN`.
-pub fn rule_to_iptables(rule: &Value) -> String {
+/// Reads a rule object of `nft --json`.
+pub fn read_rule(rule: &Value) -> ListedRule {
     let rule = Rule::parse(rule["expr"].as_array().map_or(&[], Vec::as_slice));
-    rule.as_own().map_or_else(|| rule.as_other(), |own| own.join(" "))
+    ListedRule(rule.as_own().unwrap_or_else(|| rule.as_other()))
 }
 
 /// Stands for the other conditions of another program's rule.
-const CONDITION: &str = "-m nft";
+const CONDITION: [&str; 2] = ["-m", "nft"];
 
 #[derive(Default)]
 struct Rule<'a> {
@@ -106,21 +108,21 @@ impl<'a> Rule<'a> {
         }
     }
 
-    fn as_other(&self) -> String {
+    fn as_other(&self) -> Vec<String> {
         let mut options = Vec::new();
         for (field, option) in [("daddr", "-d"), ("iifname", "-i"), ("oifname", "-o")] {
             options.extend(self.matches.iter().find_map(|matched| match *matched {
                 [name, _, value] if name != field || value.is_empty() => None,
-                [_, "==", value] => Some(format!("{option} {value}")),
-                [_, "!=", value] => Some(format!("! {option} {value}")),
+                [_, "==", value] => Some(vec![option, value]),
+                [_, "!=", value] => Some(vec!["!", option, value]),
                 _ => None,
             }));
         }
         if options.len() < self.matches.len() + self.extensions.len() {
-            options.push(CONDITION.to_string());
+            options.push(CONDITION.to_vec());
         }
-        options.extend(self.target.map(|target| format!("-j {target}")));
-        options.join(" ")
+        options.extend(self.target.map(|target| vec!["-j", target]));
+        options.into_iter().flatten().map(str::to_string).collect()
     }
 }
 
@@ -184,20 +186,20 @@ mod tests {
         }
     }
 
-    fn listed(chain: Chain, rules: &str) -> String {
+    fn listed(chain: Chain, rules: &str) -> ListedChain {
         let mut objects = vec![json!({"chain": {"policy": "drop"}})];
         objects.extend(
             rules
                 .split(' ')
                 .map(|name| json!({"rule": {"expr": statements(name)}})),
         );
-        to_iptables(chain, &json!({"nftables": objects}))
+        read_chain(chain, &json!({"nftables": objects}))
     }
 
     #[test]
     fn missing_rules_get_their_usual_positions() {
         let forward = listed(Chain::Forward, "netbird DOCKER-USER DOCKER-FORWARD reject");
-        assert!(forward.starts_with("-P FORWARD DROP\n"), "{forward}");
+        assert!(forward.has_drop_policy(), "{forward:?}");
         assert_eq!(first_filter(&forward), Some(Chain::DockerUser));
         assert_eq!(plan_forward(&forward), ForwardChange::InsertAt(4));
         assert_eq!(plan_accept(&forward, true, ADDRESS).missing[0].0, 3);
@@ -214,18 +216,18 @@ mod tests {
             "from netbird DOCKER-USER mesh DOCKER-FORWARD from to bridge return",
         ] {
             let forward = listed(Chain::Forward, rules);
-            assert_eq!(plan_forward(&forward), ForwardChange::Keep, "{forward}");
+            assert_eq!(plan_forward(&forward), ForwardChange::Keep, "{forward:?}");
             assert_eq!(
                 plan_accept(&forward, true, ADDRESS),
                 AcceptChange::default(),
-                "{forward}"
+                "{forward:?}"
             );
         }
     }
 
     #[test]
     fn only_rules_that_may_refuse_count_in_docker_user() {
-        assert!(has_rules(&listed(Chain::DockerUser, "netbird drop")));
-        assert!(!has_rules(&listed(Chain::DockerUser, "netbird")));
+        assert!(has_rules(&listed(Chain::DockerUser, "netbird drop").rules));
+        assert!(!has_rules(&listed(Chain::DockerUser, "netbird").rules));
     }
 }

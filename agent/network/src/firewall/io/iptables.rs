@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use std::process::Output;
 
 use serde_json::Value;
+use skep_host::core::iptables::ListedChain;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
@@ -38,7 +39,7 @@ pub async fn ensure() -> Result<bool, ToolError> {
     let has_docker_chain = ensure_forward(IPV4).await?;
     for chain in [Chain::Input, Chain::Output] {
         let listed = list(IPV4, chain).await?;
-        if listed.is_some_and(|rules| may_block(chain, &rules) && count_own_rules(&rules) == 0) {
+        if listed.is_some_and(|rules| may_block(&rules) && count_own_rules(&rules) == 0) {
             add_to(IPV4, chain).await?;
         }
     }
@@ -69,7 +70,7 @@ pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
     let forward = list(IPV6, Chain::Forward).await?.unwrap_or_default();
     // Add the rule for bridged frames only if br_netfilter is already loaded. Adding the rule would load that
     // module, which also starts filtering bridged IPv4.
-    if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
+    if forward.policy.as_deref() == Some("ACCEPT") && sysctl::has_bridge_netfilter() {
         let rule = bridged_rule();
         if !has_rule(IPV6, Chain::Forward, &rule).await? {
             let operation = "add the rule that accepts bridged frames";
@@ -109,7 +110,8 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
 pub(crate) async fn has_ipv6_user_rules() -> Result<bool, ToolError> {
     let listed = list(IPV6, Chain::DockerUser).await?;
     // The chain outlasts a switch to Docker's nftables backend.
-    Ok(listed.is_some_and(|rules| docker_user::has_rules(&rules)) && !nftables::has_docker_table().await?)
+    Ok(listed.is_some_and(|chain| docker_user::has_rules(&chain.rules))
+        && !nftables::has_docker_table().await?)
 }
 
 /// Keeps the rules that lead the routing mesh's packets to `address` through DOCKER-USER and then accept them.
@@ -186,7 +188,7 @@ pub async fn remove() -> Result<(), ToolError> {
 /// When iptables refuses.
 pub async fn add_forwarded_rule() -> Result<(), ToolError> {
     let forward = list(IPV4, Chain::Forward).await?;
-    let Some(chain) = forward.as_deref().and_then(first_filter) else {
+    let Some(chain) = forward.as_ref().and_then(first_filter) else {
         return Ok(());
     };
     let listed = list(IPV4, chain).await?;
@@ -219,7 +221,7 @@ pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
 /// When ip6tables cannot be run.
 pub(crate) async fn may_block_ipv6_input() -> Result<bool, ToolError> {
     let listed = list(IPV6, Chain::Input).await?;
-    Ok(listed.is_some_and(|rules| may_block(Chain::Input, &rules)))
+    Ok(listed.is_some_and(|rules| may_block(&rules)))
 }
 
 async fn is_installed(tool: &'static str) -> bool {
@@ -227,16 +229,16 @@ async fn is_installed(tool: &'static str) -> bool {
     !matches!(version, Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound)
 }
 
-fn count_own_rules(rules: &str) -> usize {
-    rules.lines().filter(|line| is_own_rule(line)).count()
+fn count_own_rules(chain: &ListedChain) -> usize {
+    chain.rules.iter().filter(|rule| is_own_rule(rule)).count()
 }
 
 /// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with
 /// Docker's nftables backend).
-async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolError> {
+async fn list(tool: &'static str, chain: Chain) -> Result<Option<ListedChain>, ToolError> {
     match run(tool, "list a chain", &["-S", chain.name()], &[]).await {
         Ok(output) if output.status.success() => {
-            Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
+            Ok(Some(ListedChain::parse(&String::from_utf8_lossy(&output.stdout))))
         }
         Ok(_) => list_with_nft(tool, chain).await,
         Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -246,7 +248,7 @@ async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolEr
 
 /// Lists a chain that iptables has failed to list. Returns `None` if the chain or nft is missing. The error
 /// of iptables 1.8.9 does not tell a missing chain from one with a rule that was added with nft.
-async fn list_with_nft(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolError> {
+async fn list_with_nft(tool: &'static str, chain: Chain) -> Result<Option<ListedChain>, ToolError> {
     let family = if tool == IPV6 { "ip6" } else { "ip" };
     let mut command = Command::new("nft");
     command.args(["--json", "list", "chain", family, "filter", chain.name()]);
@@ -264,7 +266,7 @@ async fn list_with_nft(tool: &'static str, chain: Chain) -> Result<Option<String
     }
     let listing: Value =
         serde_json::from_slice(&output.stdout).map_err(|error| ToolError::Read("nft", error))?;
-    Ok(Some(nft_listing::to_iptables(chain, &listing)))
+    Ok(Some(nft_listing::read_chain(chain, &listing)))
 }
 
 async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {

@@ -8,6 +8,14 @@ use super::*;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 18, 0, 2);
 
+fn has_rules(text: &str) -> bool {
+    super::has_rules(&ListedChain::parse(text).rules)
+}
+
+fn plan_accept(text: &str, has_chain: bool, address: Option<Ipv4Addr>) -> AcceptChange {
+    super::plan_accept(&ListedChain::parse(text), has_chain, address)
+}
+
 fn entry(published_port: u16, flags: u32, allowed: &[&str]) -> PublishedEntry {
     PublishedEntry {
         protocol: Protocol::Tcp,
@@ -168,7 +176,7 @@ fn own_jump_stands_in_for_dockers() {
     assert_eq!(plan_accept(&own, true, Some(ADDRESS)), AcceptChange::default());
     // Only Docker's jump shows that dockerd has set the chain's policy.
     assert_eq!(
-        iptables_rules::first_filter(&own),
+        iptables_rules::first_filter(&ListedChain::parse(&own)),
         Some(iptables_rules::Chain::Forward)
     );
 
