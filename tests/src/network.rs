@@ -119,10 +119,11 @@ pub fn unplug_on_death(switch: &Namespaces, testbox: &Path, member: &str, line: 
     let errors = line.with_extension("errors");
     let log = File::create(&errors).with_context(|| format!("write {}", errors.display()))?;
     // The process gets top priority, so that the port is down before the dying node's processes send their
-    // last packets.
+    // last packets. With `CONFIG_RT_GROUP_SCHED`, most cgroups allow no real-time process.
+    let script = r#"chrt --fifo --pid 50 $$ 2>/dev/null || set -- nice -n -20 "$@"; exec "$@""#;
     let mut child = switch
-        .command("chrt")
-        .args(["--fifo", "50"])
+        .command("sh")
+        .args(["-c", script, "sh"])
         .arg(testbox)
         .args(["cable", "--port", member, "--line"])
         .arg(line)
