@@ -66,6 +66,9 @@ pub struct Service {
     /// it differ from them. See `control/orchestrator/src/volume_data/records/duplicates.rs`.
     #[prost(message, repeated, tag = "21")]
     pub originals: Vec<ServiceId>,
+    /// Whether an earlier spec had several replicas. Scaling down does not make the service a duplicate.
+    #[prost(bool, tag = "22")]
+    pub had_several_replicas: bool,
     /// The import state, if the service was imported from Docker Swarm.
     #[prost(message, optional, tag = "20")]
     pub import: Option<ServiceImport>,

@@ -64,6 +64,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
         bound_names: Vec::new(),
         first_deployment: deployment_label::number(&c.spec),
         originals: Vec::new(),
+        had_several_replicas: false,
         import: None,
     };
     revisions::pin(state, None, &mut service.spec);
@@ -114,6 +115,7 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> 
     if c.rollback || !deployment_label::is_later_step(&old.spec, &service.spec) {
         service.previous_spec = Some(old.spec.clone());
     }
+    service.had_several_replicas |= replicas_of(&old.spec) > 1;
     service.update_progress = None;
     // An update reruns a job, unless the service has a schedule.
     if let Some(job) = service.job.as_mut().filter(|_| service.cron.is_none()) {

@@ -120,6 +120,21 @@ fn unpinned_replicas_run_beside_their_duplicates() {
 }
 
 #[test]
+fn green_keeps_its_data_while_blue_is_scaled_down() {
+    let [blue, green] = [DB, RENAMED].map(|command| format!("{command} --replicas 2"));
+    let shrink = "service update db --replicas 1";
+    assert_eq!(
+        nodes_after(
+            "new",
+            &[&blue, &green, shrink, "service update new --image busybox:3"]
+        ),
+        "n1 n2"
+    );
+    // A database that once had two replicas by mistake is still protected from its rename.
+    assert_eq!(nodes_after("new", &[&blue, shrink, RENAMED]), "-");
+}
+
+#[test]
 fn other_services_follow_the_data() {
     for options in ["--image nginx", "--program backup", "--env A=1"] {
         assert_eq!(

@@ -79,7 +79,12 @@ pub fn pinning_label(spec: &ServiceSpec) -> Option<&'static str> {
 /// Whether only one replica of the service mounts the volume `source`, which may be a template. Always false
 /// for a job.
 pub fn is_exclusive(spec: &ServiceSpec, source: &str) -> bool {
-    !is_job(spec) && (replicas_of(spec) <= 1 || source.contains(".Task.Slot"))
+    !is_job(spec) && (replicas_of(spec) <= 1 || is_per_slot(source))
+}
+
+/// Whether the template `source` gives each slot a volume of its own.
+pub fn is_per_slot(source: &str) -> bool {
+    source.contains(".Task.Slot")
 }
 
 #[cfg(test)]

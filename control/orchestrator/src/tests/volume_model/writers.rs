@@ -55,11 +55,11 @@ impl Model {
         }
     }
 
-    /// Services with several unpinned replicas may share their volumes. A task keeps that right if a service is
-    /// scaled down before its container starts.
+    /// Services with several unpinned replicas may share their volumes, also after they are scaled down.
     pub fn note_peers(&mut self) {
-        let is_unpinned = |spec: &ServiceSpec| {
-            replicas(spec) > Some(1)
+        let is_unpinned = |service: &Service| {
+            let spec = &service.spec;
+            (replicas(spec) > Some(1) || service.had_several_replicas)
                 && (spec.labels.is_empty() || has_opted_out(spec))
                 && spec
                     .task
@@ -69,10 +69,7 @@ impl Model {
                     .all(|mount| !mount.source.contains("{{"))
         };
         let state = &self.world.state;
-        let services = state
-            .services
-            .values()
-            .filter(|service| is_unpinned(&service.spec));
+        let services = state.services.values().filter(|service| is_unpinned(service));
         let ids = Vec::from_iter(services.map(|service| &service.id));
         for task in state
             .tasks

@@ -205,14 +205,16 @@ fn may_share(one: &Service, other: &Service, mount: &Mount) -> bool {
         || is_shared(&one.spec)
         || is_shared(&other.spec)
         || were_created_together(one, other)
-        || replicas_share(&one.spec, mount) && replicas_share(&other.spec, mount)
+        || replicas_share(one, mount) && replicas_share(other, mount)
 }
 
-/// Whether the service's own replicas may write to the same files, which those of a database never do.
-fn replicas_share(spec: &ServiceSpec, mount: &Mount) -> bool {
+/// Whether the service's own replicas may write to the same files, which those of a database never do. That
+/// stays true when it is scaled down, as in a gradual switch from blue to green.
+fn replicas_share(service: &Service, mount: &Mount) -> bool {
+    let spec = &service.spec;
     let placement = spec.task.placement.as_ref();
-    replicas_of(spec) > 1
-        && !affinity::is_exclusive(spec, &mount.source)
+    (replicas_of(spec) > 1 || service.had_several_replicas)
+        && !affinity::is_per_slot(&mount.source)
         && affinity::pinning_label(spec).is_none()
         && placement.is_none_or(|placement| placement.max_replicas != 1)
 }
