@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use serde_json::json;
 use skep_common::{FileContext, FileError, disk, if_found};
 use skep_orchestrator::trusted_roots::digest;
 
-use super::paths::{has_data, is_on_other_mount};
+use super::paths::is_on_other_mount;
 
 /// Serializes changes, so that an older observation does not replace a newer one.
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
@@ -36,7 +36,7 @@ impl Entry {
         };
         Ok(Some(Entry {
             inode: metadata.ino(),
-            has_data: has_data(live)?,
+            has_data: has_content(live).on_file("list", live)?,
             is_redirected: live.is_symlink() || is_on_other_mount(live, live.parent().unwrap_or(live))?,
         }))
     }
@@ -48,6 +48,16 @@ impl Entry {
     fn is_plain_and_empty(self) -> bool {
         !self.has_data && !self.is_redirected
     }
+}
+
+/// Sockets and pipes are no content. Servers remove them when they stop, and most copies omit sockets.
+fn has_content(dir: &Path) -> std::io::Result<bool> {
+    for entry in fs::read_dir(dir)? {
+        if if_found(entry?.file_type())?.is_some_and(|kind| !kind.is_socket() && !kind.is_fifo()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The entries of this host. In all methods, `live` is the directory that containers mount.
@@ -197,6 +207,15 @@ mod tests {
         seen.update("db", &live).unwrap();
         fs::remove_file(live.join("socket")).unwrap();
         seen.update("db", &live).unwrap();
+        assert!(seen.was_empty("db", &live));
+    }
+
+    #[test]
+    fn a_volume_with_only_a_socket_is_empty() {
+        let (_root, seen, live) = empty_volume();
+        let _server = std::os::unix::net::UnixListener::bind(live.join("socket")).unwrap();
+        seen.update("db", &live).unwrap();
+        swap_for_empty_dir(&live);
         assert!(seen.was_empty("db", &live));
     }
 
