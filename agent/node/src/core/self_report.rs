@@ -126,6 +126,8 @@ pub struct SelfReport {
     pub address_conflicts: BTreeMap<u32, String>,
     /// See [`NodeDescription::is_engine_down`].
     pub is_engine_down: bool,
+    /// See [`NodeDescription::is_engine_lost`].
+    pub is_engine_lost: bool,
     /// See [`NodeStatus::lacks_engine`].
     pub lacks_engine: bool,
     /// Whether Docker and its containers are stopping or stopped. See `docker_stop.rs`.
@@ -162,6 +164,7 @@ impl SelfReport {
     /// Ends an outage or a stop. `defect` is the reason why the Engine still cannot run tasks.
     pub fn record_engine_response(&mut self, defect: Option<String>) {
         self.is_engine_down = false;
+        self.is_engine_lost = false;
         self.lacks_engine = false;
         self.is_docker_stopped = false;
         self.set_problems(Component::Engine, defect);
@@ -256,6 +259,7 @@ impl SelfReport {
                 address_conflicts: self.address_conflicts.clone(),
                 agent_version: env!("CARGO_PKG_VERSION").to_string(),
                 is_engine_down: self.is_engine_down,
+                is_engine_lost: self.is_engine_lost,
                 is_partial: engine.is_none(),
                 ..engine.unwrap_or_default()
             }),

@@ -82,6 +82,8 @@ impl Supervisor {
 
     pub fn engine_lost(&mut self) {
         self.lost_at = Some(Instant::now());
+        let reporter = &self.worker.channels.reporter;
+        reporter.update(|self_report| self_report.is_engine_lost = true);
     }
 
     /// Leaves the unfinished stops to the Engine. Call it before the Engine's list is applied to `observed`.

@@ -285,6 +285,7 @@ async fn engine_outage_is_a_node_problem_and_fails_no_task() {
         None,
         "the Engine may only restart"
     );
+    assert!(node.channels.self_report.borrow().is_engine_lost);
     node.assign("new", Assigned, None);
     sleep(SEVERAL_LIST_INTERVALS).await;
     assert!(node.channels.problem(Component::Engine).is_some());

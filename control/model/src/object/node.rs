@@ -126,6 +126,15 @@ impl Node {
             .is_some_and(|description| description.is_engine_down)
     }
 
+    /// Whether the Engine may be unable to start a container. See [`NodeDescription::is_engine_lost`].
+    pub fn is_engine_lost(&self) -> bool {
+        self.is_engine_down()
+            || self
+                .description
+                .as_ref()
+                .is_some_and(|description| description.is_engine_lost)
+    }
+
     /// The data path address, or the advertised address if the node has reported none.
     pub fn underlay(&self) -> &str {
         if self.data_path_address.is_empty() {
@@ -234,6 +243,9 @@ pub struct NodeDescription {
     /// reads the containers' output, so a task that logs will block.
     #[prost(bool, tag = "46")]
     pub is_engine_down: bool,
+    /// Whether the Engine does not respond, although it may only be restarting.
+    #[prost(bool, tag = "47")]
+    pub is_engine_lost: bool,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });

@@ -34,7 +34,11 @@ pub fn must_move(state: &ClusterState, task: &Task) -> bool {
 /// Whether an update must keep the task for now: its node cannot start a successor, and no other node can
 /// take one.
 pub fn blocks_update(state: &ClusterState, service: &Service, task: &Task) -> bool {
-    if !state.is_engine_down(&task.node_id) {
+    if !state
+        .nodes
+        .get(&task.node_id)
+        .is_some_and(|node| node.is_engine_lost())
+    {
         return false;
     }
     let new = Task {
@@ -47,6 +51,7 @@ pub fn blocks_update(state: &ClusterState, service: &Service, task: &Task) -> bo
     let filters = TaskFilters::new(state, &new, &failures);
     let mut others = state
         .ready_nodes()
+        .filter(|node| !node.is_engine_lost())
         .filter_map(|node| NodeInfo::new(state, &node.id));
     filters.pinned_node(&new) == Some(&task.node_id) || !others.any(|info| filters.fits(&info).is_ok())
 }

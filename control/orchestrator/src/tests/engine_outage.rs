@@ -171,6 +171,29 @@ fn an_update_keeps_a_task_whose_successor_could_not_start() {
 }
 
 #[test]
+fn an_update_waits_for_an_engine_that_may_only_restart() {
+    let mut world =
+        running(|spec| spec.task.placement.get_or_insert_default().constraints = vec!["node.id==n1".into()]);
+    for (is_engine_lost, expected) in [
+        (true, (UpdateState::Updating, vec!["n1"])),
+        (false, (UpdateState::Completed, vec![])),
+    ] {
+        world.apply(Change::ReportNode(ReportNode {
+            id: "n1".into(),
+            description: Some(NodeDescription {
+                is_engine_lost,
+                ..world.state.nodes["n1"].description.clone().unwrap_or_default()
+            }),
+            ..Default::default()
+        }));
+        if is_engine_lost {
+            force_update(&mut world);
+        }
+        assert_eq!(update_after_an_hour(&mut world), expected);
+    }
+}
+
+#[test]
 fn an_update_replaces_a_task_whose_successor_can_start() {
     let cases: [(Edit, &str); 4] = [
         (|_| {}, "n1"),
