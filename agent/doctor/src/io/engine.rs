@@ -43,7 +43,7 @@ pub async fn unit_status(socket: &Path) -> anyhow::Result<UnitStatus> {
         let output = Command::new("journalctl").args(LAST_LOG_LINE_ARGS).output().await;
         let output = output.context("run journalctl")?.stdout;
         let line = String::from_utf8_lossy(&output).trim().to_string();
-        status.last_log_line = Some(line).filter(|line| !line.is_empty());
+        status.last_log_line = Some(line).filter(|line| !line.is_empty() && !line.contains("level=info"));
     }
     Ok(status)
 }
