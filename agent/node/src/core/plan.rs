@@ -193,6 +193,12 @@ impl Observed {
         self.busy.contains(task_id) || self.inspecting.contains(task_id)
     }
 
+    /// Whether the Engine may still carry out a start that has timed out. Such a container is removed when its task
+    /// stops or fails, because the task's successor waits for it.
+    fn may_start(&self, container: &Container) -> bool {
+        container.phase == Phase::Created && self.retry_at.contains_key(&container.task_id)
+    }
+
     /// Returns the reason why the container must not start yet, if its predecessor may still write to its volumes.
     fn predecessor_wait(&self, desired: &DesiredState, container: &Container) -> Option<String> {
         let new = container.writer.as_ref()?;
@@ -226,7 +232,9 @@ pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Time
     // need.
     for (id, containers) in by_task.iter().filter(|(id, _)| !tasks.contains_key(**id)) {
         if desired.complete && can_act(observed, id, now, &mut plan) {
-            let next = if desired.assignments.ended.contains_key(*id) {
+            let next = if desired.assignments.ended.contains_key(*id)
+                && !containers.iter().any(|one| observed.may_start(one))
+            {
                 stop_running_container(id, containers)
             } else {
                 next_removal_step(id, containers)
@@ -239,7 +247,13 @@ pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Time
     for task in leaving.into_iter().chain(staying) {
         if can_act(observed, &task.id, now, &mut plan) {
             let containers = by_task.get(&task.id).map(Vec::as_slice).unwrap_or_default();
-            plan_task(task, desired, containers, observed, now, wall, &mut plan);
+            if observed.state_of(task) > TaskState::Running
+                && containers.iter().any(|one| observed.may_start(one))
+            {
+                plan.actions.extend(next_removal_step(&task.id, containers));
+            } else {
+                plan_task(task, desired, containers, observed, now, wall, &mut plan);
+            }
         }
     }
     plan
@@ -593,9 +607,7 @@ fn plan_shutdown(
             }
             return;
         }
-        // The Engine may still carry out a start that has timed out. So the task has stopped only when its
-        // container is gone.
-        let may_start = container.phase == Phase::Created && observed.retry_at.contains_key(&task_id);
+        let may_start = observed.may_start(container);
         if may_start || reporter.task.desired_state >= TaskState::Remove {
             if !may_start {
                 reporter.report(TaskState::Shutdown, "shutdown", String::new(), Some(container));

@@ -628,3 +628,16 @@ fn a_task_whose_start_has_timed_out_stops_only_when_its_container_is_gone() {
         assert_eq!(last(&engine).0, TaskState::Shutdown);
     }
 }
+
+#[test]
+fn a_task_that_fails_after_an_unanswered_start_loses_its_container() {
+    let mut engine = Engine::default();
+    engine.settle(&desired(vec![task("t", TaskState::Ready)]));
+    let mut failed = task("t", TaskState::Shutdown);
+    failed.observed_state = TaskState::Failed.into();
+    let set = desired(vec![failed]);
+    assert_eq!(plan(&set, &engine.observed, engine.now, 1).actions, []);
+    engine.observed.retry_at.insert("t".into(), 0);
+    let actions = plan(&set, &engine.observed, engine.now, 1).actions;
+    assert!(matches!(actions[..], [Action::Remove { .. }]), "{actions:?}");
+}
