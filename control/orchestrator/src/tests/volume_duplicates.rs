@@ -89,6 +89,8 @@ fn a_duplicate_waits_in_every_mode_and_says_why() {
     for options in [
         "--constraint node.hostname==n1",
         "--constraint node.hostname==n1 --label skep.volume.affinity=false",
+        "--label skep.volume.affinity=false",
+        "--replicas 2 --max-replicas 1",
         "--order start-first",
         "--replicas 3 --max-replicas 1",
         "--replicas 3 --label skep.volume.affinity=true",
@@ -111,6 +113,7 @@ fn unpinned_replicas_run_beside_their_duplicates() {
         |old: &str, new: &str| nodes_after("new", &[&format!("{DB} {old}"), &format!("{RENAMED} {new}")]);
     assert_eq!(nodes("--replicas 2", "--replicas 2"), "n1 n2");
     assert_eq!(nodes("--replicas 3", "--replicas 3"), "n1 n2 n3");
+    assert_eq!(nodes("--replicas 2", "--replicas 1"), "-");
     assert_eq!(nodes("--replicas 3", "--replicas 1"), "-");
     assert_eq!(nodes("--replicas 3 --max-replicas 1", "--replicas 2"), "- -");
     let slots = "--replicas 2 --unmount data --volume data{{.Task.Slot}}";

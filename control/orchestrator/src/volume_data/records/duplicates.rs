@@ -30,7 +30,7 @@ pub struct Conflict<'a> {
     volume: String,
     /// The nodes on which the duplicate uses the volume.
     pub nodes: BTreeSet<&'a NodeId>,
-    /// Whether the task is pinned to the duplicate's volume, and so can run nowhere else.
+    /// Whether the task is pinned to the duplicate's volume, or would start empty on any other node.
     pub is_pinned: bool,
 }
 
@@ -103,8 +103,14 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
             nodes.extend(tasks.map(|other| &other.node_id));
             let is_taken = |record: &&VolumeRecord| record.name == volume && nodes.contains(&record.node_id);
             if !nodes.is_empty() {
+                let records = pins::task_records(state, task);
+                // Like constraints, a common host port says that both belong on different nodes.
+                let would_start_empty = is_older
+                    && records.is_empty()
+                    && !pins::share_host_port(&duplicate.ports, &task.ports)
+                    && is_new_replica(state, task, &nodes);
                 conflicts.push(Conflict {
-                    is_pinned: pins::task_records(state, task).iter().any(is_taken),
+                    is_pinned: would_start_empty || records.iter().any(is_taken),
                     service,
                     duplicate,
                     volume,
@@ -114,6 +120,14 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
         }
     }
     conflicts
+}
+
+/// Whether the task is a replica that has not run anywhere yet, and whose constraints allow one of `nodes`.
+fn is_new_replica(state: &ClusterState, task: &Task, nodes: &BTreeSet<&NodeId>) -> bool {
+    task.node_id.is_empty()
+        && task.volume_node.is_empty()
+        && task.job_iteration.is_none()
+        && nodes.iter().any(|node_id| lookup::allows(state, task, node_id))
 }
 
 /// Returns [`Service::originals`] for a new service.
