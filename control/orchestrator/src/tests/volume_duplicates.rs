@@ -195,3 +195,16 @@ fn configs_tell_services_apart_but_a_later_change_releases_no_duplicate() {
         );
     }
 }
+
+#[test]
+fn renamed_replicas_each_take_the_volume_of_their_slot() {
+    let [old, new] =
+        [DB, RENAMED].map(|command| format!("{command} --replicas 3 --label skep.volume.affinity=true"));
+    let remove = "service rm db";
+    for slot in 1..=3 {
+        let restart = format!("advance 10 & task db.{slot} failed");
+        let before = nodes_after("db", &[&old, &restart]);
+        assert_eq!(nodes_after("new", &[&old, &restart, &new, remove]), before);
+        assert_eq!(nodes_after("new", &[&old, &restart, remove, &new]), before);
+    }
+}

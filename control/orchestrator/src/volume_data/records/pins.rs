@@ -88,7 +88,16 @@ fn shared_volume<'a>(state: &'a ClusterState, task: &Task, mount: &LocalMount) -
             false => (false, is_unused),
         };
         let is_gone = lookup::is_gone(state, record);
-        let rank = (!is_own(record), is_gone, record.owners.is_empty(), usage);
+        // The first of several pinned replicas must leave the other slots' volumes to them.
+        let mut slots = record.users.iter().filter_map(|user| lookup::parse_user(user));
+        let is_other_slot = mount.affinity == Affinity::Label && slots.all(|(_, slot)| slot != task.slot);
+        let rank = (
+            !is_own(record),
+            is_other_slot,
+            is_gone,
+            record.owners.is_empty(),
+            usage,
+        );
         let last_use = is_unused.then_some(Reverse(record.last_started_at));
         (rank, last_use, record.since, record.id.clone())
     })
