@@ -50,6 +50,10 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     let progress = match &choice {
         Choice::Node(node) => {
             say!("Tasks continue with the data that {node} has for {names}.");
+            let prefix = format!("{candidate} (");
+            if let Some(listed) = volume.candidates.iter().find(|text| text.starts_with(&prefix)) {
+                say!("You have chosen {listed}.");
+            }
             "docker service ps"
         }
         Choice::Copy => {

@@ -68,12 +68,20 @@ fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> impl Iterator
 fn rejoin_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
-        let volume = candidates::reference(state, record);
-        let node = candidates::node_reference(state, &replica.node_id);
-        Some(Advice::new(
-            format!("its host has joined again with the data of {}", record.name),
-            format!("skep volume choose {volume} node:{node}"),
-        ))
+        let explanation = format!("its host has joined again with the data of {}", record.name);
+        let command = candidates::choose_node_command(state, record, &replica.node_id);
+        let missing = candidates::missing_on(&VolumeGroup::for_volume(state, record), &replica.node_id);
+        let Some(missing) = missing.first().map(|other| &other.name) else {
+            return Some(Advice::new(explanation, command));
+        };
+        let explanation = format!("{explanation}, but not of {missing}; see which data exists");
+        Some(
+            Advice::new(explanation, candidates::list_command(state, record)).or_last_resort(
+                "if that host has all data that is left, go on with it",
+                "the volumes that it lacks",
+                command,
+            ),
+        )
     })
 }
 

@@ -61,7 +61,11 @@ fn list(group: &VolumeGroup, record: &VolumeRecord) -> Vec<Candidate> {
         VolumeState::Unknown | VolumeState::InPlace | VolumeState::External => Some("the recorded data"),
     };
     if let Some(description) = local_description {
-        add(on_node(&record.node_id), description, None);
+        add(
+            on_node(&record.node_id),
+            &with_losses(description, group, &record.node_id),
+            None,
+        );
     }
     for replica in record
         .replicas
@@ -73,7 +77,11 @@ fn list(group: &VolumeGroup, record: &VolumeRecord) -> Vec<Candidate> {
             _ if lookup::is_newer(record, replica) => "newer data",
             _ => "older data",
         };
-        add(on_node(&replica.node_id), description, None);
+        add(
+            on_node(&replica.node_id),
+            &with_losses(description, group, &replica.node_id),
+            None,
+        );
     }
     if let Some(replication) = lookup::newest_standby(state, record) {
         let description = format!("on {}", state.name_of_node(&replication.to));
@@ -93,6 +101,22 @@ fn list(group: &VolumeGroup, record: &VolumeRecord) -> Vec<Candidate> {
         insert_before_empty(&mut all, candidate);
     }
     all
+}
+
+fn with_losses(description: &str, group: &VolumeGroup, node_id: &NodeId) -> String {
+    match &missing_on(group, node_id)[..] {
+        [] => description.to_string(),
+        missing => format!("{description}, but {} may start empty", names(missing)),
+    }
+}
+
+/// Returns the group's volumes whose data the node is not known to have.
+pub fn missing_on<'a>(group: &VolumeGroup<'a>, node_id: &NodeId) -> Vec<&'a VolumeRecord> {
+    let is_missing = |record: &&VolumeRecord| match record.node_id == *node_id {
+        true => matches!(record.state(), VolumeState::Missing | VolumeState::Absent),
+        false => record.has_data() && record.replicas.iter().all(|one| one.node_id != *node_id),
+    };
+    group.volumes.iter().copied().filter(is_missing).collect()
 }
 
 /// Returns the choice of a node that lacks the volume's data. Unlike `empty`, it keeps the other volumes there.
