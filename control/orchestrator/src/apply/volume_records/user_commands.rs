@@ -99,7 +99,13 @@ fn choose_node(
             true => VolumeSource::Adopt,
             false => VolumeSource::Existing,
         };
-        update(state, &volume.id, |record| start_generation(record, at, source));
+        update(state, &volume.id, |record| {
+            start_generation(record, at, source);
+            // The disk may have been mounted since the node's last report.
+            if is_missing && is_here {
+                record.resumes = volume.generation;
+            }
+        });
     }
     Ok(Applied::default())
 }
