@@ -2,7 +2,8 @@
 //! of a disk that is not mounted. Every function here blocks.
 //!
 //! The entries are in the state directory, because Docker's data root may be on that disk. A volume without an
-//! entry is not known to be empty, so a lost entry never lets a task start without its data.
+//! entry is not known to be empty, so a lost entry never lets a task start without its data. The exception is a
+//! copy of an empty volume on a new host, which brings the file [`EMPTY_FLAG`] with it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,6 +17,9 @@ use skep_common::{FileContext, FileError, disk, if_found};
 use skep_orchestrator::trusted_roots::digest;
 
 use super::paths::is_on_other_mount;
+
+/// Exists beside `_data` while that is a plain, empty directory.
+const EMPTY_FLAG: &str = "skep-empty";
 
 /// Serializes changes, so that an older observation does not replace a newer one.
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
@@ -60,6 +64,19 @@ fn has_content(dir: &Path) -> std::io::Result<bool> {
     Ok(false)
 }
 
+/// A labelled directory has no flag, because its parent belongs to the user.
+fn flag_path(live: &Path) -> Option<PathBuf> {
+    live.ends_with("_data").then(|| live.with_file_name(EMPTY_FLAG))
+}
+
+fn set_flag(live: &Path, is_empty: bool) -> Result<(), FileError> {
+    match flag_path(live) {
+        Some(flag) if is_empty => disk::replace_unsynced(&flag, &[]).on_file("write", &flag),
+        Some(flag) if flag.exists() => disk::remove(&flag).on_file("remove", &flag),
+        _ => Ok(()),
+    }
+}
+
 /// The entries of this host. In all methods, `live` is the directory that containers mount.
 pub struct LastSeen {
     dir: PathBuf,
@@ -74,8 +91,10 @@ impl LastSeen {
     /// Whether the volume was last seen empty. A mount point or a link must still lead to the same directory.
     pub(crate) fn was_empty(&self, volume: &str, live: &Path) -> bool {
         let check = || -> anyhow::Result<bool> {
-            let Some(old) = self.read(volume)?.filter(|old| !old.has_data) else {
-                return Ok(false);
+            let old = match self.read(volume)? {
+                None => return Ok(flag_path(live).is_some_and(|flag| flag.exists()) && live.is_dir()),
+                Some(old) if old.has_data => return Ok(false),
+                Some(old) => old,
             };
             Ok(Entry::observe(live)?.is_some_and(|new| !old.is_redirected || old.is_same_dir(new)))
         };
@@ -115,6 +134,7 @@ impl LastSeen {
         {
             return Ok(());
         }
+        let flagged = set_flag(live, new.is_plain_and_empty());
         let path = self.path(volume);
         disk::create_dir_all(&self.dir).on_file("create", &self.dir)?;
         let written = disk::replace(&path, json!(new).to_string().as_bytes());
@@ -122,7 +142,7 @@ impl LastSeen {
             // The old entry may say that the volume is empty. A removal works on a full disk too.
             disk::remove(&path).on_file("remove", &path)?;
         }
-        Ok(written.on_file("write", &path)?)
+        Ok(written.on_file("write", &path).and(flagged)?)
     }
 
     /// Removes the entries of the volumes that are neither `assigned` nor in Docker's data root.
@@ -220,6 +240,17 @@ mod tests {
     }
 
     #[test]
+    fn a_new_host_tells_an_empty_volume_from_an_unfinished_copy() {
+        let (root, seen, live) = empty_volume();
+        let new_host = LastSeen::new(&root.path().join("new"));
+        assert!(new_host.was_empty("db", &live));
+        fs::write(live.join("file"), "").unwrap();
+        seen.update("db", &live).unwrap();
+        swap_for_empty_dir(&live);
+        assert!(!new_host.was_empty("db", &live));
+    }
+
+    #[test]
     fn a_link_must_lead_to_the_same_directory() {
         let (root, seen, live) = empty_volume();
         let disk = root.path().join("disk");
@@ -247,6 +278,9 @@ mod tests {
         let names = ["db", "assigned", "removed"];
         names.iter().for_each(|name| seen.update(name, &live).unwrap());
         seen.prune(root.path(), ["assigned".to_string()].iter()).unwrap();
-        assert_eq!(names.map(|name| seen.was_empty(name, &live)), [true, true, false]);
+        assert_eq!(
+            names.map(|name| seen.read(name).unwrap().is_some()),
+            [true, true, false]
+        );
     }
 }
