@@ -195,12 +195,13 @@ fn public_applications() -> Vec<Setup> {
             ],
         ),
         // mailcow/mailcow-dockerized, docker-compose.yml: one service needs the volumes of two others.
+        // An exception: without the constraints, it waits for `skep volume move` if those two start on different nodes.
         (
             "mailcow",
             vec![
-                service("mysql", "mariadb", "data socket"),
-                service("rspamd", "rspamd", "rspamd"),
-                service("php", "php-fpm", "rspamd socket"),
+                service("mysql", "mariadb", "data socket").on_node(1),
+                service("rspamd", "rspamd", "rspamd").on_node(1),
+                service("php", "php-fpm", "rspamd socket").on_node(1),
             ],
         ),
         // nextcloud/docker, .examples/docker-compose/with-nginx-proxy/postgres/fpm/compose.yaml: the proxy
