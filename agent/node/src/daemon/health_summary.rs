@@ -94,6 +94,10 @@ pub async fn summarize(daemon: &Daemon, mut own: Vec<Finding>) -> Summary {
         let swarm = assess(&state, &evidence);
         let local = state.nodes.get(node_id).map(|node| &**node);
         (summary.findings).extend(health::to_findings(swarm.issues, local, &own));
+        // The other managers are silent only for this one, which reports that it is cut off.
+        if manager.peer_with_leader().is_some() {
+            summary.findings.retain(|finding| finding.id != "managers");
+        }
         (summary.silenced).extend(health::to_findings(swarm.silenced, local, &own));
         summary.overview = Some(overview(&state, &evidence.reachable_managers));
         summary.conditions = swarm.conditions;
