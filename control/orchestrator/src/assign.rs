@@ -406,7 +406,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
                 update_settings::transfer_drain(s, task, || !is_up_to_date(s, task, None))
             }),
         runs_when_listening: service.is_some_and(|s| update_settings::runs_when_listening(&s.spec)),
-        needs_newest_image: task.update != 0 && !task.is_rollback,
+        needs_newest_image: service.is_some_and(|service| needs_newest_image(service, task)),
         generic: task.generic.clone(),
         workload: service.map(|service| default_egress::local_workload(state, &service.spec)),
         default_log_driver: task.default_log_driver.clone(),
@@ -420,4 +420,12 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
             .map(|d| d.hostname.clone())
             .unwrap_or_default(),
     })
+}
+
+/// Whether the task belongs to an update. That includes the replicas which the update adds.
+fn needs_newest_image(service: &Service, task: &Task) -> bool {
+    let is_added = service.update_state() == UpdateState::Updating
+        && task.spec_version == service.spec_version
+        && task.status.state < TaskState::Ready;
+    task.update != 0 && !task.is_rollback || is_added
 }

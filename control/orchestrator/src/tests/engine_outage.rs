@@ -274,3 +274,15 @@ fn a_task_that_stops_with_docker_is_replaced_at_once_and_uses_no_attempt() {
     world.settle();
     assert_eq!(world.state.tasks.len(), 1);
 }
+
+#[test]
+fn replicas_that_an_update_adds_wait_for_the_registry_too() {
+    for (change, expected) in [("", 0), (" --image busybox:2", 3)] {
+        let mut world = running(|_| {});
+        super::script::run_line(&mut world, &format!("service update web --replicas 3{change}"));
+        world.plan();
+        let nodes = ["n1", "n2"].map(|node| super::volume_backups::items(&world, node));
+        let tasks = nodes.iter().flat_map(|items| items.tasks.values());
+        assert_eq!(tasks.filter(|task| task.needs_newest_image).count(), expected);
+    }
+}
