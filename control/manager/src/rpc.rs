@@ -22,6 +22,7 @@ pub(crate) mod denial;
 pub mod node_status;
 pub mod peer_tls;
 pub mod pending_streams;
+mod rate_limited;
 pub mod secret_contents;
 mod task_report;
 pub mod tls;

@@ -20,6 +20,7 @@ mod migrate_running_tasks;
 mod node_lifecycle;
 mod paging;
 mod partial_faults;
+mod rate_limit;
 mod recovery;
 mod replaced_programs;
 mod user_errors;
@@ -81,6 +82,7 @@ fn main() -> ExitCode {
                 migrate_port_forwarding::TESTS,
                 paging::TESTS,
                 partial_faults::TESTS,
+                rate_limit::TESTS,
                 replaced_programs::TESTS,
                 volumes::disk_full::TESTS,
             ]

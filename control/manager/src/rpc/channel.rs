@@ -26,6 +26,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use super::address_overrides::AddressOverrides;
 use super::byte_stream::{ByteStream, Duplex};
 use super::connection_gate::{Closable, Gate, LastRead, Peer};
+use super::rate_limited;
 use super::tls::{self, TlsError};
 use crate::ca::Identity;
 use crate::clock::Clock;
@@ -353,7 +354,14 @@ impl Dialer {
             address: address.to_string(),
             source,
         };
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let connecting = async {
+            match (&self.trust, address.parse()) {
+                (Trust::Member(_), Ok(address)) => rate_limited::connect(address).await,
+                // A user who opens the port and repeats `docker swarm join` must not wait.
+                _ => TcpStream::connect(address).await,
+            }
+        };
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
         let stream = stream.map_err(|_| timed_out(address))?.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let configured = match self.kind {
