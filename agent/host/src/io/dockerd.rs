@@ -14,7 +14,8 @@ const BACKEND_VARIABLE: &str = "DOCKER_FIREWALL_BACKEND=";
 
 /// A running dockerd.
 pub struct Process {
-    pub pid: u32,
+    /// The process id and its start time in ticks, which differ for each start of dockerd.
+    pub id: (u32, u64),
     command: CommandLine,
 }
 
@@ -53,7 +54,18 @@ impl Process {
             .find_map(|entry| entry.strip_prefix(BACKEND_VARIABLE));
         arguments.extend(backend.map(|name| format!("--firewall-backend={name}")));
         let command = CommandLine(arguments);
-        Some(Process { pid, command })
+        // The start time is field 22 of proc_pid_stat(5). Field 2 is the name, which may contain spaces.
+        let started = words("stat")?[0]
+            .rsplit_once(") ")?
+            .1
+            .split(' ')
+            .nth(19)?
+            .parse()
+            .ok()?;
+        Some(Process {
+            id: (pid, started),
+            command,
+        })
     }
 
     /// Reads the settings. dockerd's file may have changed since its start.

@@ -35,6 +35,8 @@ pub struct Bridges {
     pub ports: PortOptions,
     /// The settings with which dockerd has last started.
     pub dockerd: Settings,
+    /// Identifies that dockerd, so that a new agent does not apply a file that Docker has not read.
+    pub dockerd_id: (u32, u64),
 }
 
 impl Bridges {

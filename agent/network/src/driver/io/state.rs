@@ -115,8 +115,6 @@ pub(super) struct State {
     /// sandbox key). They are remembered because Docker moves the ports to another endpoint when the
     /// container's default route changes.
     pub(super) previous_ports: BTreeMap<String, Vec<PortRecord>>,
-    /// The dockerd whose settings the records have.
-    dockerd_pid: Option<u32>,
 }
 
 impl State {
@@ -157,7 +155,6 @@ impl Driver {
             file,
             ports: HostPorts::new(Proxy::new(aliases.subscribe())),
             previous_ports: BTreeMap::new(),
-            dockerd_pid: None,
         });
         let shared = Shared {
             state,
@@ -245,16 +242,12 @@ impl Driver {
     pub(crate) async fn follow_dockerd(&self) -> Result<(), FileError> {
         let running = dockerd::Process::find();
         let mut state = self.shared.state.lock().await;
-        let Some(process) = running.filter(|process| Some(process.pid) != state.dockerd_pid) else {
+        let Some(process) = running.filter(|process| process.id != state.records.bridges.dockerd_id) else {
             return Ok(());
         };
-        let settings = process.settings()?;
-        state.dockerd_pid = Some(process.pid);
-        if state.records.bridges.dockerd != settings {
-            state.records.bridges.dockerd = settings;
-            state.save()?;
-        }
-        Ok(())
+        state.records.bridges.dockerd = process.settings()?;
+        state.records.bridges.dockerd_id = process.id;
+        state.save()
     }
 
     pub fn links(&self) -> &Links {
