@@ -1,6 +1,7 @@
 //! Reads Docker's bridges and the host's NAT rules, for `core/docker_rules.rs`.
 
 use skep_docker::engine::Engine;
+use skep_host::io::dockerd;
 use skep_host::io::firewall::run;
 
 use crate::core::docker_rules::{is_translated, problem};
@@ -13,6 +14,10 @@ const LISTINGS: [(&str, &[&str]); 2] = [("iptables-save", &[]), ("nft", &["--ter
 /// # Errors
 /// The Engine does not respond, or the rules cannot be listed.
 pub async fn find_problem(engine: &Engine) -> anyhow::Result<Option<String>> {
+    // With live-restore, the default bridge keeps the options that it had before this setting.
+    if dockerd::settings()?.lacks_iptables {
+        return Ok(None);
+    }
     let mut bridges = engine.masqueraded_bridges().await?;
     for (program, arguments) in LISTINGS {
         if !bridges.is_empty()
