@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::replies;
 use skep_tests::suite::{Test, slow};
-use skep_tests::{Cluster, Engine, health, swarm, until};
+use skep_tests::{Cluster, Engine, Node, health, swarm, until};
 
 use super::{build_images, concurrently};
 
 pub const TESTS: &[Test<()>] = &[slow("docker_settings", compare)];
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Row {
     /// Members of `daemon.json`, each with a final comma.
@@ -25,6 +25,8 @@ struct Row {
     open: &'static str,
     /// A text in `skep status`. Without one, the status is `healthy`.
     finding: &'static str,
+    /// An event on Skep's node, after which the same clients must connect.
+    then: fn(&Node) -> Result<()>,
 }
 
 const DEFAULTS: Row = Row {
@@ -34,6 +36,7 @@ const DEFAULTS: Row = Row {
     rules: "",
     open: "v4 v6 node",
     finding: "",
+    then: |_| Ok(()),
 };
 
 /// What `ufw deny` does.
@@ -52,14 +55,14 @@ const ROWS: &[Row] = &[
         rules: BAN_IPV6,
         ..DEFAULTS
     },
-    Row { json: r#""iptables": false,"#, rules: DENY, open: "node", ..DEFAULTS },
+    Row { json: r#""iptables": false,"#, rules: DENY, open: "node", then: restart_agent_with_damaged_file, ..DEFAULTS },
     Row { flags: "--iptables=false", ..DEFAULTS },
     Row { flags: "--iptables=false --userland-proxy=false", open: "", ..DEFAULTS },
     Row { json: r#""userland-proxy": false,"#, open: "v4 node", ..DEFAULTS },
     Row { json: r#""userland-proxy": false,"#, gwbridge: IPV6, ..DEFAULTS },
     Row { flags: "--ip6tables=false", gwbridge: IPV6, rules: DENY, open: "v4 node", ..DEFAULTS },
     Row { gwbridge: IPV6, rules: BAN_IPV6, open: "v4 node", finding: "refuses IPv6 clients", ..DEFAULTS },
-    Row { gwbridge: "-o $B.host_binding_ipv4=127.0.0.1", open: "node", ..DEFAULTS },
+    Row { gwbridge: "-o $B.host_binding_ipv4=127.0.0.1", open: "node", then: reboot, ..DEFAULTS },
     Row { gwbridge: "-o $B.host_binding_ipv4=::", open: "v6", ..DEFAULTS },
     Row { gwbridge: "--ipv6 -o $B.gateway_mode_ipv4=routed", open: "v6", ..DEFAULTS },
     Row { gwbridge: "--ipv6 -o $B.gateway_mode_ipv6=routed", open: "v4 node", ..DEFAULTS },
@@ -104,20 +107,20 @@ fn run(row: &Row, is_skep: bool) -> Result<()> {
     node.docker_ok(&words("network create --driver overlay --attachable app"))?;
     let options =
         "--no-resolve-image --network app --endpoint-mode dnsrr --publish mode=host,published=8081,target=80";
-    swarm::create(&cluster, "web", &words(options), "1/1")?;
-    node.docker_ok(&words("run --detach --network app --publish 8082:80 skep-test"))?;
-    for port in [8081, 8082] {
-        // An open port may need a moment, but a closed one must never be open.
-        let (open, _) = until("the open ports", TIMEOUT, || {
-            let open = clients(&cluster, port)?;
-            let is_wrong = open.iter().any(|client| !row.open.contains(client));
-            ensure!(
-                is_wrong || open.join(" ") == row.open,
-                "only {open:?} reach port {port}"
-            );
-            Ok(Some(open.join(" ")))
-        })?;
-        ensure!(open == row.open, "{open} reach port {port}");
+    // With IPv6 on the bridge, Swarm needs a server that listens for IPv6.
+    let options = [
+        words(options),
+        vec!["--entrypoint", "skep-testbox serve --address ::"],
+    ]
+    .concat();
+    swarm::create(&cluster, "web", &options, "1/1")?;
+    node.docker_ok(&words(
+        "run --detach --restart always --network app --publish 8082:80 skep-test skep-testbox serve --address ::",
+    ))?;
+    expect_clients(&cluster, row)?;
+    if is_skep {
+        (row.then)(node)?;
+        expect_clients(&cluster, row).context("afterwards")?;
     }
     match row.finding {
         _ if !is_skep => Ok(()),
@@ -127,6 +130,35 @@ fn run(row: &Row, is_skep: bool) -> Result<()> {
         })
         .map(drop),
     }
+}
+
+fn expect_clients(cluster: &Cluster, row: &Row) -> Result<()> {
+    for port in [8081, 8082] {
+        // An open port may need a moment, but a closed one must never be open.
+        let (open, _) = until("the open ports", TIMEOUT, || {
+            let open = clients(cluster, port)?;
+            let is_wrong = open.iter().any(|client| !row.open.contains(client));
+            ensure!(
+                is_wrong || open.join(" ") == row.open,
+                "only {open:?} reach port {port}"
+            );
+            Ok(Some(open.join(" ")))
+        })?;
+        ensure!(open == row.open, "{open} reach port {port}");
+    }
+    Ok(())
+}
+
+fn reboot(node: &Node) -> Result<()> {
+    node.kill()?;
+    node.revive()
+}
+
+fn restart_agent_with_damaged_file(node: &Node) -> Result<()> {
+    node.exec(&["sh", "-ec", "echo , >>/etc/docker/daemon.json"])?
+        .ok()?;
+    node.restart_agent()?;
+    health::wait_until_healthy(node)
 }
 
 fn configure(cluster: &Cluster, row: &Row) -> Result<()> {

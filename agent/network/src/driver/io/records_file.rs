@@ -15,6 +15,7 @@ use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, FileError, disk};
 use skep_host::error_format::chain;
 
+use crate::bridges::core::gwbridge::Bridges;
 use crate::driver::core::records::DriverRecords;
 
 /// The two copies of the driver's records, one in memory and one on disk.
@@ -99,6 +100,11 @@ fn persistent_part(records: &DriverRecords) -> DriverRecords {
         local_networks: records.local_networks.clone(),
         external_networks: records.external_networks.clone(),
         replaced_gwbridge: records.replaced_gwbridge.clone(),
+        // Docker starts the containers that have a restart policy before it serves its API.
+        bridges: Bridges {
+            ports: records.bridges.ports,
+            ..Bridges::default()
+        },
         ..DriverRecords::default()
     }
 }
