@@ -39,7 +39,7 @@ const DEFAULTS: Row = Row {
     then: |_| Ok(()),
 };
 
-/// What `ufw deny` does.
+/// Closes both ports in `INPUT`, as `ufw deny` does.
 const DENY: &str =
     "for tool in iptables ip6tables; do $tool -A INPUT -i eth0 -p tcp --dport 8081:8082 -j REJECT; done";
 const BAN_IPV6: &str = "ip6tables -I DOCKER-USER -s 2001:db8:50::250 -j DROP";

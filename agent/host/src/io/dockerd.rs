@@ -23,6 +23,7 @@ impl Process {
     /// Returns `None` if dockerd does not run. A search by name would also find a dockerd in a container, so this
     /// reads its pid file. If the command line has moved that file, the unit's cgroup has the process.
     pub fn find() -> Option<Process> {
+        // A missing or damaged file leaves the default path of the pid file.
         let stored: Value =
             serde_json::from_slice(&fs::read(DAEMON_JSON).unwrap_or_default()).unwrap_or_default();
         let lists = [

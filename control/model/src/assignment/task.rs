@@ -41,7 +41,7 @@ pub struct TaskAssignment {
     /// network tables.
     #[prost(bool, tag = "10")]
     pub released: bool,
-    /// Whether an update has created the task. Unlike a restart or a rollback, it waits for a slow registry.
+    /// Whether the task starts as part of an update. Unlike a restart or a rollback, it waits for a slow registry.
     #[prost(bool, tag = "46")]
     pub needs_newest_image: bool,
     /// The node's host name, for templates.

@@ -21,7 +21,7 @@ pub struct UserRules {
     /// See [`DockerUser::awaits_docker`].
     pub awaits_docker: bool,
     markers: Markers,
-    /// What `markers` has stored, if that is known.
+    /// The last value passed to [`Markers::record`]. `None` before the first call.
     recorded: Option<bool>,
     started_at: Instant,
 }

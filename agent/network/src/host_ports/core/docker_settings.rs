@@ -80,8 +80,8 @@ impl Restrictions<'_> {
             })
     }
 
-    /// Returns the nft chain that keeps refused clients from the proxy; empty if there are none. The sockets stay
-    /// bound, because the settings can change while a container runs.
+    /// Returns the nft chain that rejects the clients of closed host ports; empty if no port is closed. The
+    /// proxy's sockets stay bound, because the settings can change while a container runs.
     pub fn chain(&self, records: &[PortRecord]) -> String {
         let rule = |record: &PortRecord| {
             let clients = match self.access(record) {
