@@ -1,19 +1,50 @@
 //! Defines a crash loop, for the condition of a service and for the event `crash-loop`.
 
-use skep_model::{Nanos, SECOND, Task, TaskState, Timestamp};
+use skep_model::{Nanos, RestartCondition, RestartPolicy, SECOND, Task, TaskState, Timestamp};
 
+use crate::gateway::is_exposed;
 use crate::lifecycle::may_complete;
 use crate::state::is_completed;
 
 /// A slot is in a crash loop if this many of its tasks with the same spec version crash within [`WINDOW`].
 pub const MIN_CRASHES: usize = 3;
 pub const WINDOW: Nanos = 5 * 60 * SECOND;
+/// A task that ends sooner than this has failed at its start.
+pub const MIN_UPTIME: Nanos = 10 * SECOND;
 
-/// Whether the task has ended or become unhealthy by itself, although it was not meant to. A server that
-/// exits with 0 counts too.
+/// Whether the task has ended or become unhealthy by itself, although it was not meant to.
 pub fn has_crashed(task: &Task) -> bool {
     let is_finished_script = task.status.state() == TaskState::Complete && may_complete(&task.service.labels);
-    task.failed_at.is_some() && !is_completed(task) && !is_finished_script
+    task.failed_at.is_some() && !is_completed(task) && !is_finished_script && !is_intended_exit(task)
+}
+
+/// Whether the task of a long-running service has exited with code 0, and was meant to.
+pub fn is_intended_exit(task: &Task) -> bool {
+    stays_complete(task) || is_finished_worker(task)
+}
+
+/// Whether the task of a long-running service has exited with code 0, and its restart condition leaves it so.
+pub fn stays_complete(task: &Task) -> bool {
+    let restart = task.spec.restart.as_ref().map(RestartPolicy::condition);
+    task.job_iteration.is_none()
+        && task.status.state() == TaskState::Complete
+        && restart.is_some_and(|restart| restart != RestartCondition::Any)
+}
+
+/// Whether a task without a port or route has run for a while, and exited with code 0. Queue workers do that
+/// to free their memory.
+pub fn is_finished_worker(task: &Task) -> bool {
+    task.job_iteration.is_none()
+        && task.status.state() == TaskState::Complete
+        && uptime(task) >= MIN_UPTIME
+        && task.ports.is_empty()
+        && !is_exposed(&task.service.labels, false)
+}
+
+/// How long the task had run when it ended by itself. 0 for any other task.
+pub fn uptime(task: &Task) -> Nanos {
+    let times = task.ran_at.zip(task.failed_at);
+    times.map_or(0, |(start, end)| end.saturating_sub(start))
 }
 
 /// Returns [`Task::earlier_crashes`] for a new task. `previous` is the newest task of its slot.

@@ -8,10 +8,9 @@ use skep_model::*;
 use super::evidence::Evidence;
 use super::node_findings;
 use super::nodes::is_down;
-use super::slots::{
-    START_PERIOD, Slot, advice, cause, exit_advice, has_open_move, slots, start_deadline, stays_complete,
-};
+use super::slots::{START_PERIOD, Slot, advice, cause, exit_advice, has_open_move, slots, start_deadline};
 use crate::constraint::{NO_NODE, allows_node};
+use crate::crash_loop::stays_complete;
 use crate::health_check_errors::without_output;
 use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_run, slot_key_of};
 use crate::swarm_summary::{ServiceTasks, members};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skep_model::api::advice::Advice;
 use skep_model::*;
 
-use crate::crash_loop;
+use crate::crash_loop::{self, is_finished_worker, stays_complete};
 use crate::health_check_errors::without_output;
 use crate::out_of_memory::{OUT_OF_MEMORY, memory_advice};
 use crate::state::{ClusterState, SlotKey, has_ended, is_assigned, is_completed, should_run, slot_key_of};
@@ -49,6 +49,10 @@ impl<'a> Slot<'a> {
         self.tasks.iter().rev().copied().find(|task| matches(task))
     }
 
+    pub fn last(&self) -> Option<&'a Task> {
+        self.tasks.last().copied()
+    }
+
     /// The task that runs or is about to run.
     pub fn live(&self) -> Option<&'a Task> {
         self.newest(|task| should_run(task) && !has_ended(task))
@@ -61,14 +65,17 @@ impl<'a> Slot<'a> {
     /// Whether the slot needs no further task, because it has one that runs or has done its work.
     pub fn is_satisfied(&self) -> bool {
         let is_done = |task: &Task| is_completed(task) || !self.is_server && stays_complete(task);
-        self.running().is_some() || self.tasks.last().is_some_and(|task| is_done(task))
+        self.running().is_some() || self.last().is_some_and(is_done)
     }
 
     /// The task whose error or exit shows that the slot is not just starting.
     pub fn obstacle(&self, state: &ClusterState, now: Timestamp) -> Option<&'a Task> {
         let Some(live) = self.live() else {
             let ends = [TaskState::Failed, TaskState::Rejected, TaskState::Complete];
-            let last = self.tasks.last().copied();
+            // The planner has yet to replace a worker that should still run.
+            let last = self
+                .last()
+                .filter(|task| !(should_run(task) && is_finished_worker(task)));
             let has_reason =
                 |task: &Task| task.status.state == TaskState::Shutdown && !task.status.err.is_empty();
             return last.filter(|task| ends.contains(&task.status.state()) || has_reason(task));
@@ -81,7 +88,8 @@ impl<'a> Slot<'a> {
             return (!live.earlier_crashes.is_empty()).then_some(live);
         };
         // A failure of an earlier version says nothing about this task.
-        (previous.failed_at.is_some() && previous.spec_version == live.spec_version).then_some(previous)
+        let has_failed = previous.failed_at.is_some() && !is_finished_worker(previous);
+        (has_failed && previous.spec_version == live.spec_version).then_some(previous)
     }
 
     /// Whether the task's error belongs to a normal start, update or drain: the task waits for its health
@@ -116,9 +124,10 @@ impl<'a> Slot<'a> {
 }
 
 /// The time by which the task should run. A task that waits for its health check also gets the check's start
-/// period, and gets all of it even after a slow pull of its image.
+/// period, and gets all of it even after a slow pull of its image. The restart delay does not count.
 pub fn start_deadline(task: &Task) -> Timestamp {
-    let deadline = task.meta.created_at.saturating_add(START_PERIOD);
+    let start = task.start_not_before.unwrap_or(task.meta.created_at);
+    let deadline = start.saturating_add(START_PERIOD);
     match task.status.start_period {
         period @ 1.. if task.status.state() == TaskState::Starting => {
             deadline.max(task.meta.updated_at).saturating_add(period)
@@ -140,14 +149,6 @@ pub fn cause(task: &Task) -> &str {
         "" => "its last task failed",
         error => without_output(error),
     }
-}
-
-/// Whether the task of a long-running service has exited with code 0, and its restart condition leaves it so.
-pub fn stays_complete(task: &Task) -> bool {
-    let restart = task.spec.restart.as_ref().map(RestartPolicy::condition);
-    task.job_iteration.is_none()
-        && task.status.state() == TaskState::Complete
-        && restart.is_some_and(|restart| restart != RestartCondition::Any)
 }
 
 /// The log explains a task that has run, and `skep explain` one that waits for a node. The list of tasks explains

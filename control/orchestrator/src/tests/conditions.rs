@@ -4,6 +4,7 @@
 mod advice;
 mod dsr;
 mod floating_ips;
+mod intended_exits;
 mod missing_evidence;
 mod no_task;
 mod quiet;

@@ -1,0 +1,52 @@
+//! Tests that a task that exits with code 0 is reported only if it was not meant to.
+
+use super::*;
+
+#[test]
+fn a_worker_that_exits_after_its_work_is_quiet() {
+    for (mode, task) in [("--replicas 1", "worker.1"), ("--global", "worker.n1")] {
+        let mut swarm = Swarm::new();
+        swarm.run(&format!("service create worker {mode};settle"));
+        let exit = format!("task {task} complete");
+        for step in ["advance 40", &exit, "plan", "settle", "advance 5", "settle"].repeat(5) {
+            swarm.run(step);
+            assert_eq!(swarm.texts(), [""; 0], "{mode}: {step}");
+        }
+        assert_eq!(swarm.states("service"), ["working"]);
+    }
+}
+
+#[test]
+fn a_worker_may_wait_for_a_long_restart_delay() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create worker --replicas 1 --delay 3600;settle");
+    swarm.run("advance 40;task worker.1 complete;settle;advance 3601;plan");
+    assert_eq!(swarm.states("service"), ["starting"]);
+    swarm.run("advance 300");
+    assert_eq!(
+        swarm.texts(),
+        ["service worker runs 0 of 1 tasks: still starting"]
+    );
+}
+
+#[test]
+fn an_early_exit_and_the_exit_of_a_server_are_crashes() {
+    for (options, uptime_s) in [
+        ("--replicas 1", 9),
+        ("--replicas 1 --publish 8080:80", 40),
+        ("--replicas 1 --label traefik.enable=true", 40),
+    ] {
+        let mut swarm = Swarm::new();
+        swarm.run(&format!("service create web {options};settle"));
+        for _ in 0..3 {
+            swarm.run(&format!(
+                "advance {uptime_s};task web.1 complete;settle;advance 5;settle"
+            ));
+        }
+        assert_eq!(
+            swarm.texts(),
+            ["service web keeps crashing: its last task exited with code 0"],
+            "{options}"
+        );
+    }
+}
