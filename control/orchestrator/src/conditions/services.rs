@@ -10,7 +10,7 @@ use super::node_findings;
 use super::nodes::is_down;
 use super::slots::{START_PERIOD, Slot, advice, cause, exit_advice, has_open_move, slots, start_deadline};
 use crate::constraint::{NO_NODE, allows_node};
-use crate::crash_loop::stays_complete;
+use crate::crash_loop::{is_intended_exit, stays_complete};
 use crate::health_check_errors::without_output;
 use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_run, slot_key_of};
 use crate::swarm_summary::{ServiceTasks, members};
@@ -54,7 +54,7 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         progress: service_tasks.replaced().map_or(0, |count| 1 + count),
         ..condition
             .with_findings(has_paused_task(state, service_tasks))
-            .with_findings(update_failed(state, service_tasks))
+            .with_findings(update_failed(state, service_tasks, &slots))
             .with_findings(node_findings::of_service(state, service_tasks.service))
     }
 }
@@ -313,7 +313,7 @@ fn update_waits_for_engine(state: &ClusterState, service_tasks: &ServiceTasks) -
     Some(Finding::warning("update", text, advice))
 }
 
-fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
+fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks, slots: &[Slot]) -> Option<Finding> {
     let service = service_tasks.service;
     let name = &service.spec.name;
     let status = service.update_status.as_ref()?;
@@ -322,6 +322,7 @@ fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<F
     let is_automatic = service.previous_spec.is_none();
     let (what, message) = match status.state() {
         _ if !service_tasks.is_long_running() => return None,
+        UpdateState::Paused if is_update_done(state, service_tasks, slots) => return None,
         UpdateState::Paused => ("is paused", status.message.as_str()),
         UpdateState::RollbackPaused => ("failed, and the rollback is paused", status.message.as_str()),
         UpdateState::RollbackStarted | UpdateState::RollbackCompleted if is_automatic => {
@@ -345,6 +346,26 @@ fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<F
         );
     }
     Some(Finding::warning("update", text, advice))
+}
+
+/// Whether a paused update has reached every slot, and its tasks have ended only as intended. As in Swarm, the
+/// exit of an init service pauses its update, although nothing is left to do.
+fn is_update_done(state: &ClusterState, service_tasks: &ServiceTasks, slots: &[Slot]) -> bool {
+    let is_new = |task: &Task| {
+        let node = state.nodes.get(&task.node_id).map(|node| &**node);
+        is_up_to_date(service_tasks.service, task, node)
+    };
+    let is_updated = |slot: &Slot| slot.running().or(slot.last()).is_some_and(is_new);
+    let exits = Vec::from_iter(
+        slots
+            .iter()
+            .filter_map(Slot::last_exit)
+            .filter(|task| is_new(task)),
+    );
+    !service_tasks.is_server()
+        && slots.iter().all(is_updated)
+        && !exits.is_empty()
+        && exits.into_iter().all(is_intended_exit)
 }
 
 /// Returns false if the service has no previous spec, or if its tasks show that this spec has not worked

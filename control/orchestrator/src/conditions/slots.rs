@@ -53,6 +53,11 @@ impl<'a> Slot<'a> {
         self.tasks.last().copied()
     }
 
+    /// The newest task that has ended by itself.
+    pub fn last_exit(&self) -> Option<&'a Task> {
+        self.newest(|task| task.failed_at.is_some())
+    }
+
     /// The task that runs or is about to run.
     pub fn live(&self) -> Option<&'a Task> {
         self.newest(|task| should_run(task) && !has_ended(task))

@@ -50,3 +50,40 @@ fn an_early_exit_and_the_exit_of_a_server_are_crashes() {
         );
     }
 }
+
+/// Updates a service, and lets its first new task end in this state. That pauses the update.
+fn findings_after_update(options: &str, end: &str) -> String {
+    let mut swarm = Swarm::new();
+    swarm.run(&format!("service create init {options};settle;advance 1"));
+    swarm.run(&format!(
+        "service update init --env A=1;settle;advance 1;task init.1 {end};settle"
+    ));
+    assert_eq!(
+        swarm.world.state.services["init"].update_state(),
+        UpdateState::Paused
+    );
+    swarm.texts().concat()
+}
+
+#[test]
+fn an_init_service_is_quiet_after_its_update() {
+    for options in ["--replicas 1 --restart none", "--replicas 1 --restart on-failure"] {
+        assert_eq!(findings_after_update(options, "complete"), "", "{options}");
+    }
+}
+
+#[test]
+fn a_paused_update_is_reported_if_it_has_failed_or_is_unfinished() {
+    for (options, end) in [
+        ("--replicas 1 --restart none", "failed"),
+        ("--replicas 1 --restart any", "complete"),
+        ("--replicas 1 --restart none --publish 8080:80", "complete"),
+        ("--replicas 2 --restart none --every 60", "complete"),
+    ] {
+        let texts = findings_after_update(options, end);
+        assert!(
+            texts.contains("the update of service init is paused"),
+            "{options}: {texts}"
+        );
+    }
+}
