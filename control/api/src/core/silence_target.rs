@@ -11,7 +11,7 @@ use skep_orchestrator::state::ClusterState;
 const MAX_SUGGESTIONS: usize = 10;
 /// The ids of all findings, as `docs/reference/troubleshooting.md` lists them.
 const CHECKS: &str = "\
-    agent alerts backup bpffs certificate cgroup2 clock commands conntrack container-name cron \
+    agent alerts backup bpffs certificate cgroup2 clock commands conntrack container-name crash-loop cron \
     damaged-file dashboard disk disk-full disk-speed docker docker-data-root \
     docker-live-restore docker-memory docker-rules \
     docker-socket docker-storage docker-swarm docker-tcp docker-user docker-version dsr feature-level \

@@ -30,10 +30,7 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
 pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timestamp) -> Condition {
     let name = &service_tasks.service.spec.name;
     let slots = slots(service_tasks);
-    let crash = slots.iter().find_map(|slot| slot.last_crash(now)).map(|task| {
-        let text = format!("service {name} keeps crashing: {}", cause(task));
-        Finding::warning("service", text, exit_advice(name, task))
-    });
+    let crash = keeps_crashing(service_tasks, &slots, now);
     let condition = if !service_tasks.is_long_running() {
         let problem = waits_for_duplicate(state, service_tasks)
             .or_else(|| job_waits_for_data(state, service_tasks))
@@ -44,11 +41,12 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
     } else if service_tasks.status.running_tasks < service_tasks.expected_tasks() {
         let problem = waits_for_duplicate(state, service_tasks)
             .or_else(|| lacks_tasks(state, service_tasks, &slots, now));
-        Condition::starting(name).with_findings(problem)
+        Condition::starting(name).with_findings(problem.or(crash))
     } else {
-        let problem = crash.or_else(|| is_not_restarted(state, service_tasks, &slots, now));
-        let problem = problem.or_else(|| update_waits_for_engine(state, service_tasks));
-        confirm(state, name, &slots).with_findings(problem.or_else(|| update_waits(name, &slots, now)))
+        let problem = is_not_restarted(state, service_tasks, &slots, now).or(crash);
+        let update =
+            update_waits_for_engine(state, service_tasks).or_else(|| update_waits(name, &slots, now));
+        confirm(state, name, &slots).with_findings(problem.into_iter().chain(update))
     };
     Condition {
         progress: service_tasks.replaced().map_or(0, |count| 1 + count),
@@ -57,6 +55,19 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
             .with_findings(update_failed(state, service_tasks, &slots))
             .with_findings(node_findings::of_service(state, service_tasks.service))
     }
+}
+
+/// An intermittent loop has an id of its own, so that its silence does not hide a service without tasks.
+fn keeps_crashing(service_tasks: &ServiceTasks, slots: &[Slot], now: Timestamp) -> Option<Finding> {
+    let name = &service_tasks.service.spec.name;
+    let loops = slots.iter().filter_map(|slot| slot.crash_loop(now));
+    let worst = loops.min_by_key(|crashes| crashes.is_intermittent)?;
+    let text = format!("service {name} keeps crashing: {}", cause(worst.task));
+    let advice = exit_advice(name, worst.task);
+    Some(match worst.is_intermittent && service_tasks.is_long_running() {
+        true => Finding::warning("crash-loop", text, advice),
+        false => Finding::warning("service", text, advice),
+    })
 }
 
 /// Whether the task's node reports that a user has paused its container.
@@ -117,7 +128,12 @@ fn lacks_tasks(
     }
     // The slot of a global service needs no task after its node has stopped qualifying.
     let is_open = |slot: &&Slot| !slot.is_satisfied() && (!is_global || slot.live().is_some());
-    let open = || slots.iter().filter(is_open);
+    // `keeps_crashing` reports these slots, also during their restart delay.
+    let is_restarting = |slot: &Slot| {
+        slot.crash_loop(now)
+            .is_some_and(|crashes| crashes.is_intermittent)
+    };
+    let open = || slots.iter().filter(is_open).filter(|slot| !is_restarting(slot));
     let obstacles = open().filter_map(|slot| slot.obstacle(state, now));
     let obstacle = obstacles.max_by_key(|task| (should_run(task), task.status.timestamp));
     let first_deadline = open().filter_map(Slot::live).map(start_deadline).min();

@@ -27,6 +27,13 @@ pub struct Slot<'a> {
     is_server: bool,
 }
 
+pub struct CrashLoop<'a> {
+    /// The last task that has crashed, or its successor if the history lacks it.
+    pub task: &'a Task,
+    /// Whether the tasks work between their crashes. If they fail at their start, the slot is as good as empty.
+    pub is_intermittent: bool,
+}
+
 /// Returns the service's slots. For a job, only the tasks of its newest run count.
 pub fn slots<'a>(service_tasks: &ServiceTasks<'a>) -> Vec<Slot<'a>> {
     let iteration = service_tasks.service.job.map(|job| job.iteration);
@@ -113,18 +120,21 @@ impl<'a> Slot<'a> {
                 || is_moving())
     }
 
-    /// The last failed task, if the slot has a running task only because that has just been restarted again.
-    /// Returns the running task if the history has no failed one.
-    pub fn last_crash(&self, now: Timestamp) -> Option<&'a Task> {
-        let running = self.running()?;
-        let crashes = running
-            .earlier_crashes
-            .last_chunk::<{ crash_loop::MIN_CRASHES }>()?;
+    /// Returns the slot's crash loop, if its task has only just been restarted again, or is about to be.
+    pub fn crash_loop(&self, now: Timestamp) -> Option<CrashLoop<'a>> {
+        let task = self.running().or_else(|| self.newest(should_run))?;
+        let crashes = task.earlier_crashes.last_chunk::<{ crash_loop::MIN_CRASHES }>()?;
         let intervals = || crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
         let stable_period = MIN_STABLE_PERIOD.max(intervals().max()?.saturating_mul(2));
-        let is_new = now.saturating_sub(running.ran_at?) < stable_period;
-        (intervals().sum::<Nanos>() < crash_loop::WINDOW && is_new)
-            .then(|| self.newest(crash_loop::has_crashed).unwrap_or(running))
+        let is_intermittent = task.predecessor_uptime >= crash_loop::MIN_UPTIME;
+        let is_current = match task.ran_at {
+            Some(ran_at) => !is_completed(task) && now.saturating_sub(ran_at) < stable_period,
+            None => is_intermittent && task.status.err.is_empty() && now < start_deadline(task),
+        };
+        (intervals().sum::<Nanos>() < crash_loop::WINDOW && is_current).then(|| CrashLoop {
+            task: self.newest(crash_loop::has_crashed).unwrap_or(task),
+            is_intermittent,
+        })
     }
 }
 

@@ -30,6 +30,10 @@ tests:
       - {series: 'skep_service_tasks_failed_total{service="silenced", mode="replicated"}', values: '0+1x60'}
       - {series: 'skep_service_tasks_desired{service="silenced", mode="replicated"}', values: '1x60'}
       - {series: 'skep_silence{check="service", object="silenced"}', values: '1x60'}
+      - {series: 'skep_service_tasks_failed_total{service="flaky", mode="replicated"}', values: '0+1x60'}
+      - {series: 'skep_service_tasks_desired{service="flaky", mode="replicated"}', values: '1x60'}
+      - {series: 'skep_silence{check="crash-loop", object="flaky"}', values: '1x60'}
+      - {series: 'skep_health_issue{check="crash-loop", object="loop"}', values: '1x60'}
       - {series: 'skep_service_tasks_desired{service="web", mode="replicated"}', values: '20x60'}
       - {series: 'skep_service_tasks_running{service="web", mode="replicated"}', values: '20x10 10x4 20x45'}
       - {series: 'skep_service_tasks_failed_total{service="web", mode="replicated"}', values: '0x10 10x50'}

@@ -119,3 +119,43 @@ fn one_silence_covers_a_cron_job_during_and_after_its_run() {
     swarm.run("node active n1;settle;task each.n1 failed;settle");
     assert_eq!(swarm.assessed(), "(cron each)");
 }
+
+const CRASH: [&str; 6] = [
+    "advance 40",
+    "task web.1 failed",
+    "plan",
+    "settle",
+    "advance 5",
+    "settle",
+];
+
+fn with_silenced_crash_loop() -> Swarm {
+    let mut swarm = with_web_on_n1();
+    swarm.run(&CRASH.repeat(3).join(";"));
+    let found = issues(&swarm.conditions()).remove(0).finding;
+    swarm.silence(found.id.as_str(), "web", None);
+    swarm
+}
+
+#[test]
+fn one_silence_covers_a_crash_loop_during_and_between_its_restarts() {
+    let mut swarm = with_silenced_crash_loop();
+    for step in CRASH.repeat(2) {
+        swarm.run(step);
+        assert_eq!(swarm.assessed(), "(crash-loop web)", "{step}");
+    }
+}
+
+#[test]
+fn the_silence_of_a_crash_loop_does_not_hide_that_no_task_is_left() {
+    for outage in [
+        "node pause n1;advance 40;task web.1 failed;settle;advance 5;settle",
+        "advance 40;task web.1 failed;settle;task web.1 rejected;settle;advance 5;settle",
+        "advance 40;task web.1 failed;plan;advance 306",
+        "advance 1;task web.1 failed;settle",
+    ] {
+        let mut swarm = with_silenced_crash_loop();
+        swarm.run(outage);
+        assert_eq!(swarm.assessed(), "service web", "{outage}");
+    }
+}
