@@ -11,7 +11,7 @@ use skep_api::ApiError;
 use skep_host::error_format::chain;
 use skep_manager::{Clock, Manager};
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::duration;
 use skep_orchestrator::dashboard_settings::{Settings, settings};
@@ -143,7 +143,7 @@ pub fn finding(status: &DashboardStatus) -> Option<Finding> {
         "choose another port with the option --listen of skep ui on, or stop the program that has it",
         "ss -ltnp",
     );
-    Some(Finding::warning("dashboard", text, remedy))
+    Some(Finding::warning(FindingId::Dashboard, text, remedy))
 }
 
 /// Returns a host name that resolves to the dashboard, and for which the gateway has a certificate. `now` is

@@ -17,7 +17,7 @@ use skep_host::io::system;
 use skep_host::{docker_socket, say, say_error};
 use skep_model::api::advice::Advice;
 use skep_model::api::agent_report::{AgentReport, MemberInfo};
-use skep_model::api::finding::{Finding, Severity};
+use skep_model::api::finding::{Finding, FindingId, Severity};
 use skep_network::core::constants::VXLAN_PORT;
 use skep_network::links::io::netlink::Links;
 use tokio::time::timeout;
@@ -95,7 +95,7 @@ async fn run_checks(options: &Options) -> anyhow::Result<(Vec<Finding>, Vec<Find
     {
         agent_report
             .findings
-            .retain(|finding| finding.id != docker_rules::ID);
+            .retain(|finding| finding.id != FindingId::DockerRules);
         found.extend(problem.map(docker_rules::finding));
     }
     let member = agent_report.member.as_ref();
@@ -139,7 +139,7 @@ async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport
         Err(error) => {
             let text = format!("the agent does not respond, so this node's tasks are not managed: {error:#}");
             let advice = Advice::new("the reason is in journalctl -u skep", "systemctl restart skep");
-            let finding = Finding::error("agent", text, advice);
+            let finding = Finding::error(FindingId::Agent, text, advice);
             Ok((AgentReport::default(), vec![finding]))
         }
     }

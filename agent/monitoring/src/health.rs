@@ -10,7 +10,7 @@ use skep_acme::core::names::title;
 use skep_common::blocking::blocking;
 use skep_manager::Manager;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{FullDisk, Node};
 use skep_network::Network;
 use skep_orchestrator::conditions::{
@@ -152,21 +152,26 @@ fn certificates(inventory: &Inventory) -> BTreeMap<String, Certificate> {
 /// and its disks, and what is among its `own` findings, because it has more recent data and better advice.
 pub fn to_findings(mut issues: Vec<HealthIssue>, local: Option<&Node>, own: &[Finding]) -> Vec<Finding> {
     let is_known = |issue: &HealthIssue| {
-        let id = issue.finding.id.as_str();
+        let id = &issue.finding.id;
         let local = local.filter(|node| node.id.as_str() == issue.object);
-        local.is_some_and(|node| id == "disk-full" || is_reported_by(node, id))
+        local.is_some_and(|node| *id == FindingId::DiskFull || is_reported_by(node, id))
             || (own.iter())
                 .any(|finding| !finding.object.is_empty() && issue.matches(&finding.id, &finding.object))
     };
     issues.retain(|issue| !is_known(issue));
     let findings = issues.into_iter().map(|issue| issue.finding);
-    let (mut down, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.id == "node-down");
+    let (mut down, others): (Vec<_>, Vec<_>) =
+        findings.partition(|finding| finding.id == FindingId::NodeDown);
     if down.len() > MAX_LISTED_NODES + 1 {
         let text = format!(
             "nodes that are down, too: {} more",
             down.drain(MAX_LISTED_NODES..).len()
         );
-        down.push(Finding::warning("node-down", text, Advice::run("docker node ls")));
+        down.push(Finding::warning(
+            FindingId::NodeDown,
+            text,
+            Advice::run("docker node ls"),
+        ));
     }
     [down, others].concat()
 }

@@ -18,8 +18,8 @@ pub async fn list(api: &Api) -> ApiResult {
     let silenced = api.daemon.status().await.silenced;
     let info = |silence: &Silence| {
         let object = object_name(&state, &silence.object);
-        let found =
-            (silenced.iter()).filter(|finding| finding.id == silence.check && finding.object == object);
+        let found = (silenced.iter())
+            .filter(|finding| finding.id.as_str() == silence.check && finding.object == object);
         SilenceInfo {
             check: silence.check.clone(),
             object: object.to_string(),

@@ -1,8 +1,8 @@
 //! Computes the condition of every object that a user has declared. `skep status`, `skep doctor`,
 //! `skep explain`, alerts, metrics and the dashboard all derive from these conditions, so they agree.
 //!
-//! To add a kind of object, list it in `KINDS`, and add its row to `tests/conditions.rs`. Explain the ids of
-//! its findings in `docs/reference/troubleshooting.md`.
+//! To add a kind of object, list it in `KINDS`, and add its row to `tests/conditions.rs`. Add the ids of its
+//! findings to `control/model/src/api/finding/id.rs`.
 
 mod backends;
 mod backups;

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use skep_api::Membership;
 use skep_manager::Clock;
 use skep_model::api::condition::{Condition, State};
+use skep_model::api::finding::FindingId;
 use skep_model::{NodeState, TaskState};
 use skep_orchestrator::conditions::{Evidence, evaluate};
 use skep_orchestrator::state::{ClusterState, mode_of, replicas_of, should_run};
@@ -51,7 +52,7 @@ fn views(world: &World) -> Vec<Vec<Condition>> {
 fn counts_as_healthy(world: &World) -> bool {
     let works = |condition: &Condition| match &condition.state {
         State::Working => true,
-        State::Failing { findings } => findings.iter().all(|finding| finding.id == "update"),
+        State::Failing { findings } => findings.iter().all(|finding| finding.id == FindingId::Update),
         State::Starting | State::Unknown { .. } => false,
     };
     views(world).iter().any(|view| view.iter().all(works))

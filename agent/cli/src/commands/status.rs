@@ -262,7 +262,7 @@ fn details(status: &Status) -> String {
     let shown = status.findings.iter().map(|finding| (finding, "no"));
     let findings = shown.chain(status.silenced.iter().map(|finding| (finding, "yes")));
     let findings =
-        findings.map(|(finding, silenced)| [&finding.id, &finding.object, silenced, &finding.text]);
+        findings.map(|(finding, silenced)| [finding.id.as_str(), &finding.object, silenced, &finding.text]);
     let parts = [
         render_table(&["CHECK", "OBJECT", "SILENCED", "FINDING"], findings),
         render_table(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
@@ -277,7 +277,7 @@ fn details(status: &Status) -> String {
 mod tests {
     use crate::commands::from_json;
     use serde_json::{Value, json};
-    use skep_model::api::finding::health;
+    use skep_model::api::finding::{FindingId, health};
 
     use super::*;
 
@@ -321,14 +321,14 @@ mod tests {
     fn only_a_healthy_manager_passes_the_check() {
         let warning = |id| Finding::warning(id, "", "");
         for finding in [
-            warning("node-down"),
-            warning("unknown"),
-            Finding::error("service", "", ""),
+            warning(FindingId::NodeDown),
+            warning(FindingId::Unknown),
+            Finding::error(FindingId::Service, "", ""),
         ] {
             assert!(ensure_healthy(&response(&[finding])).is_err());
         }
         let mut status = response(&[]);
-        status.silenced = vec![warning("node-down")];
+        status.silenced = vec![warning(FindingId::NodeDown)];
         ensure_healthy(&status).unwrap();
         status.overview = None;
         assert!(ensure_healthy(&status).is_err());
@@ -349,7 +349,13 @@ mod tests {
     fn summary_fits_one_screen() {
         let long = "the reason is long ".repeat(9);
         let findings: Vec<Finding> = (0..50)
-            .map(|n| Finding::error("service", format!("service {n}: {long}"), "docker service ps"))
+            .map(|n| {
+                Finding::error(
+                    FindingId::Service,
+                    format!("service {n}: {long}"),
+                    "docker service ps",
+                )
+            })
             .collect();
         let status = response(&findings);
         let shown = format_summary(&status, MAX_LINES);
@@ -369,7 +375,7 @@ mod tests {
         let mut status = response(&[]);
         status.silenced = vec![Finding {
             object: "n3".into(),
-            ..Finding::warning("node-down", "node n3 is down", "")
+            ..Finding::warning(FindingId::NodeDown, "node n3 is down", "")
         }];
         let shown = format_summary(&status, MAX_LINES);
         assert!(shown.starts_with("healthy\nsilenced: node-down n3\n"), "{shown}");

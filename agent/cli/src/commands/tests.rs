@@ -2,6 +2,7 @@
 //! example. `UPDATE_GOLDEN=1` rewrites the page.
 
 mod drop_reference;
+mod finding_reference;
 mod grammar;
 mod json_reference;
 mod mentions;

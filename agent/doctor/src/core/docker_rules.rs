@@ -3,9 +3,7 @@
 
 use ipnet::Ipv4Net;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
-
-pub const ID: &str = "docker-rules";
+use skep_model::api::finding::{Finding, FindingId};
 
 pub fn advice() -> Advice {
     Advice::new(
@@ -24,7 +22,7 @@ pub fn problem(networks: &[String]) -> String {
 }
 
 pub fn finding(problem: String) -> Finding {
-    Finding::error("docker-rules", problem, advice())
+    Finding::error(FindingId::DockerRules, problem, advice())
 }
 
 /// Whether a rule may translate the source addresses of `subnet`. `listing` is the output of `iptables-save`
@@ -91,10 +89,5 @@ mod tests {
         ] {
             assert_eq!(is_translated(subnet, listing), expected, "{listing}");
         }
-    }
-
-    #[test]
-    fn the_finding_has_the_id() {
-        assert_eq!(finding(String::new()).id, ID);
     }
 }

@@ -5,7 +5,7 @@ use skep_docker::core::engine_version;
 use skep_docker::engine::EngineInfo;
 use skep_docker::socket::listen_addresses::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 
 const INSTALL_COMMAND: &str = "apt install docker.io";
 
@@ -24,17 +24,21 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
     let text = format!("the Docker Engine does not respond: {error}");
     if !unit.is_installed {
         let advice = Advice::new("install the Docker Engine, for example", INSTALL_COMMAND);
-        return Finding::error("docker", text, advice);
+        return Finding::error(FindingId::Docker, text, advice);
     }
     if !unit.has_failed {
-        return Finding::error("docker", text, Advice::run("systemctl start docker"));
+        return Finding::error(FindingId::Docker, text, Advice::run("systemctl start docker"));
     }
     let (text, cause) = match &unit.last_log_line {
         Some(line) => (format!("the Docker Engine does not start: {line}"), "that"),
         None => (text, "the error in journalctl -u docker"),
     };
     let restart = "systemctl reset-failed docker && systemctl start docker";
-    Finding::error("docker", text, Advice::new(format!("fix {cause} first"), restart))
+    Finding::error(
+        FindingId::Docker,
+        text,
+        Advice::new(format!("fix {cause} first"), restart),
+    )
 }
 
 /// Checks that docker commands reach Skep. `is_pre_install` is true if Skep is not installed yet, or if the
@@ -42,11 +46,11 @@ pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
 pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     if is_pre_install && let Some((text, remedy)) = &listening.blocker {
-        found.push(Finding::error("docker-socket", text, remedy.clone()));
+        found.push(Finding::error(FindingId::DockerSocket, text, remedy.clone()));
     }
     if !listening.tcp.is_empty() {
         let text = tcp_bypass_warning(&listening.tcp);
-        found.push(Finding::warning("docker-tcp", text, TCP_BYPASS_REMEDY));
+        found.push(Finding::warning(FindingId::DockerTcp, text, TCP_BYPASS_REMEDY));
     }
     found
 }
@@ -56,11 +60,15 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Err(unsupported) = engine_version::check(&info.description.engine_version) {
         let text = unsupported.to_string();
-        found.push(Finding::error("docker-version", text, engine_version::REMEDY));
+        found.push(Finding::error(
+            FindingId::DockerVersion,
+            text,
+            engine_version::REMEDY,
+        ));
     }
     if info.swarm_active {
         found.push(Finding::error(
-            "docker-swarm",
+            FindingId::DockerSwarm,
             "the Docker Engine is in Swarm mode, which Skep replaces",
             Advice::new(
                 "do not leave this swarm: on the last manager, docker swarm leave deletes all services, \
@@ -70,7 +78,7 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
         ));
     } else if !info.live_restore && !is_pre_install {
         found.push(Finding::warning(
-            "docker-live-restore",
+            FindingId::DockerLiveRestore,
             "Docker's live-restore is off: a restart of Docker stops the containers of this node",
             Advice::new(
                 "add \"live-restore\": true to the settings in /etc/docker/daemon.json, and reload them",
@@ -81,14 +89,14 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
     // `native` is the counterpart of `vfs` in the containerd image store.
     if ["vfs", "native", "devicemapper"].contains(&info.storage_driver.as_str()) {
         found.push(Finding::warning(
-            "docker-storage",
+            FindingId::DockerStorage,
             format!("Docker's storage driver is {}, which copies files for each container: starts are slow and take much disk space", info.storage_driver),
             "remove \"storage-driver\" from /etc/docker/daemon.json, restart Docker, and pull the images again",
         ));
     }
     if !info.limits_memory {
         found.push(Finding::warning(
-            "docker-memory",
+            FindingId::DockerMemory,
             "memory limits of services have no effect: the kernel has no control group for memory",
             "add cgroup_enable=memory to the kernel's command line, and reboot",
         ));
@@ -122,7 +130,7 @@ mod tests {
         let ids = |version| {
             check(&info(version), false)
                 .into_iter()
-                .map(|f| f.id)
+                .map(|f| f.id.to_string())
                 .collect::<Vec<_>>()
         };
         assert_eq!(ids("19.03.15"), ["docker-version"]);
@@ -175,6 +183,9 @@ mod tests {
             ..info("28.0.1")
         };
         let found = check(&without, false);
-        assert!(found.len() == 1 && found[0].id == "docker-memory", "{found:?}");
+        assert!(
+            found.len() == 1 && found[0].id == FindingId::DockerMemory,
+            "{found:?}"
+        );
     }
 }

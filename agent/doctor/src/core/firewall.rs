@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use serde_json::Value;
 use skep_host::core::iptables::{GATEWAY_BRIDGE, Listing};
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_network::core::constants::RESOLVER;
 use skep_network::links::core::interfaces::HOST_NAME;
 
@@ -63,7 +63,7 @@ fn check_readable(facts: &Facts) -> Option<Finding> {
         facts.read_errors.join("; ")
     );
     let remedy = "run that command by hand, and check that UDP 7946 and 4789, and TCP 2377 on managers, are open to the other nodes";
-    (!facts.read_errors.is_empty()).then(|| Finding::warning("firewall-unreadable", text, remedy))
+    (!facts.read_errors.is_empty()).then(|| Finding::warning(FindingId::FirewallUnreadable, text, remedy))
 }
 
 /// The tables that the packet traverses, by name. Skips the nftables table that `iptables-save` already
@@ -119,7 +119,7 @@ fn check_ports(facts: &Facts) -> Option<Finding> {
     let remedy = open_ports(&frontend, &facts.peers, &closed);
     Some(Finding {
         ports: closed.iter().map(|(_, port)| *port).collect(),
-        ..Finding::error("firewall-ports", text, remedy)
+        ..Finding::error(FindingId::FirewallPorts, text, remedy)
     })
 }
 
@@ -184,7 +184,7 @@ fn check_forwarding(facts: &Facts) -> Option<Finding> {
             "add to table {table}: iifname \"{GATEWAY_BRIDGE}\" accept; iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept; oifname \"{GATEWAY_BRIDGE}\" ct state established,related accept; oifname \"{GATEWAY_BRIDGE}\" ct status dnat accept"
         ).into(),
     };
-    Some(Finding::error("firewall-forward", text, remedy))
+    Some(Finding::error(FindingId::FirewallForward, text, remedy))
 }
 
 /// Checks that containers can reach the resolver on their node.
@@ -204,7 +204,7 @@ fn check_resolver(facts: &Facts) -> Option<Finding> {
         )
         .into(),
     };
-    Some(Finding::error("firewall-dns", text, remedy))
+    Some(Finding::error(FindingId::FirewallDns, text, remedy))
 }
 
 /// Warns about `DOCKER-USER` rules that match less than in Swarm. In the routing mesh, the chain
@@ -228,13 +228,13 @@ fn check_docker_user(facts: &Facts) -> Option<Finding> {
         found.join("; ")
     );
     let remedy = "rules that count or read connections apply only to ports with mode=host";
-    Some(Finding::warning("docker-user", text, remedy))
+    Some(Finding::warning(FindingId::DockerUser, text, remedy))
 }
 
 fn check_iptables_variants(facts: &Facts) -> Option<Finding> {
     (facts.saved.len() > 1).then(|| {
         Finding::warning(
-            "iptables-variants",
+            FindingId::IptablesVariants,
             "there are rules of both variants of iptables, legacy and nft: packets must pass both, and each command shows only its own",
             Advice::new("choose one, and then reboot", "update-alternatives --config iptables"),
         )
@@ -323,7 +323,7 @@ mod tests {
             TRUST_INTERFACES_COMMAND,
         ];
         assert_eq!(remedies, expected);
-        let closes = |found: Vec<Finding>| found.iter().any(|finding| finding.id == "firewall-ports");
+        let closes = |found: Vec<Finding>| found.iter().any(|finding| finding.id == FindingId::FirewallPorts);
         let only_ssh = Facts {
             ports: vec![("tcp", 22)],
             ..facts(include_str!("recorded/ufw.txt"), json!({}))
@@ -356,7 +356,7 @@ mod tests {
             is_member: false,
             ..facts(DOCKER, firewalld)
         });
-        assert_eq!(found.id, "firewall-ports");
+        assert_eq!(found.id, FindingId::FirewallPorts);
     }
 
     #[test]
@@ -385,13 +385,13 @@ mod tests {
             read_errors: vec!["iptables-save: table `filter' is incompatible".to_string()],
             ..facts(DOCKER, json!({}))
         });
-        assert_eq!(found.id, "firewall-unreadable");
+        assert_eq!(found.id, FindingId::FirewallUnreadable);
     }
 
     #[test]
     fn a_forward_policy_matters_where_docker_has_no_chain() {
         let without = "*filter\n:FORWARD DROP [0:0]\nCOMMIT";
-        assert_eq!(only(&facts(without, json!({}))).id, "firewall-forward");
+        assert_eq!(only(&facts(without, json!({}))).id, FindingId::FirewallForward);
         let stopped = Facts {
             docker_runs: false,
             ..facts(without, json!({}))

@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_network::firewall::MESH_FILTER_TABLE;
 use skep_network::firewall::core::foreign_rules::{docker_filters_gwbridge, in_nftables};
 
@@ -35,7 +35,7 @@ pub fn check(ruleset: &Value, uplink: &str) -> Option<Finding> {
         (rule, remedy)
     };
     let text = format!("the firewall closes ports of the routing mesh: {rule}");
-    Some(Finding::warning("firewall-mesh", text, remedy))
+    Some(Finding::warning(FindingId::FirewallMesh, text, remedy))
 }
 
 /// Warns if Docker drops new connections to `docker_gwbridge`. Host ports are behind that bridge, and the
@@ -49,7 +49,7 @@ pub fn check_gwbridge(ruleset: &Value) -> Option<Finding> {
         text += &format!(". So is the routing mesh, which cannot apply {chain}");
     }
     let remedy = format!("disconnect all containers from {GATEWAY_BRIDGE}, so that the agent can open it");
-    Some(Finding::warning("gwbridge-filtered", text, remedy))
+    Some(Finding::warning(FindingId::GwbridgeFiltered, text, remedy))
 }
 
 fn blocking_rule(ruleset: &Value, packet: &Packet<'_>) -> Option<String> {

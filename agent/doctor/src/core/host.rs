@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skep_host::core::disk_space::DiskSpace;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 
 /// The min free disk space. With less, the next image may not fit.
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -63,7 +63,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             format!("install the package {package}, for example"),
             format!("apt install {package}"),
         );
-        found.push(Finding::error("commands", text, remedy));
+        found.push(Finding::error(FindingId::Commands, text, remedy));
     }
     found.extend(check_nft_rules(facts));
     for (path, space) in &facts.disks {
@@ -79,7 +79,7 @@ fn check_kernel(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for missing in &facts.kernel {
         let remedy = "run Linux 6.1 or later, and Skep as root with all capabilities";
-        found.push(Finding::error("kernel", missing, remedy));
+        found.push(Finding::error(FindingId::Kernel, missing, remedy));
     }
     if let Some(error) = &facts.vxlan {
         let text = format!("the kernel cannot create VXLAN devices, which carry overlay networks: {error}");
@@ -87,18 +87,18 @@ fn check_kernel(facts: &Facts) -> Vec<Finding> {
             "install a kernel that has VXLAN, or load its module",
             "modprobe vxlan",
         );
-        found.push(Finding::error("vxlan", text, remedy));
+        found.push(Finding::error(FindingId::Vxlan, text, remedy));
     }
     if !facts.has_bpffs {
         found.push(Finding::error(
-            "bpffs",
+            FindingId::Bpffs,
             "no bpf file system is mounted on /sys/fs/bpf, so the network of this node does not come up",
             Advice::run("mount -t bpf bpf /sys/fs/bpf"),
         ));
     }
     if !facts.has_cgroup2 {
         found.push(Finding::error(
-            "cgroup2",
+            FindingId::Cgroup2,
             "no cgroup2 file system is mounted, so this host does not reach published ports of the swarm",
             Advice::run("mkdir -p /sys/fs/cgroup/unified && mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified"),
         ));
@@ -117,7 +117,7 @@ fn check_nft_rules(facts: &Facts) -> Option<Finding> {
         "reboot if the kernel was upgraded, because the modules of the running one are gone. Else install a newer version of Skep, or an \
          older one of nftables"
     };
-    Some(Finding::error("nft", text, remedy))
+    Some(Finding::error(FindingId::Nft, text, remedy))
 }
 
 fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
@@ -128,7 +128,7 @@ fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
             "fix the reason that the kernel logs, and mount the disk writable",
             "dmesg",
         );
-        return Some(Finding::error("disk", text, remedy));
+        return Some(Finding::error(FindingId::Disk, text, remedy));
     }
     let text = if let Some(free) = space.bytes.filter(|free| *free < MIN_FREE_BYTES) {
         match free >> 20 {
@@ -145,7 +145,7 @@ fn check_disk_space(path: &Path, space: &DiskSpace) -> Option<Finding> {
         "stopped containers, unused networks, dangling images and the build cache",
         "docker system prune",
     );
-    Some(Finding::error("disk", text, remedy))
+    Some(Finding::error(FindingId::Disk, text, remedy))
 }
 
 fn check_resources(facts: &Facts) -> Vec<Finding> {
@@ -157,7 +157,7 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
             took.as_millis()
         );
         let remedy = "move that directory to a faster disk, such as an SSD";
-        found.push(Finding::warning("disk-speed", text, remedy));
+        found.push(Finding::warning(FindingId::DiskSpeed, text, remedy));
     }
     if let Some((used, limit)) = facts.connections
         && used * 100 >= limit * TABLE_FULL_PERCENT
@@ -166,12 +166,12 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
             "the kernel tracks {used} connections and can track {limit}: it drops new ones when the table is full"
         );
         let remedy = Advice::run(format!("sysctl -w net.netfilter.nf_conntrack_max={}", limit * 4));
-        found.push(Finding::warning("conntrack", text, remedy));
+        found.push(Finding::warning(FindingId::Conntrack, text, remedy));
     }
     found.extend(facts.neighbours.iter().copied().filter_map(check_neighbours));
     if !facts.has_time_service {
         found.push(Finding::warning(
-            "time",
+            FindingId::Time,
             "no time service synchronizes this host's clock, and nodes whose clocks differ refuse each other's certificates",
             Advice::new(
                 "install a time service such as systemd-timesyncd, and turn it on",
@@ -195,7 +195,7 @@ fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> 
         limit * 4,
         limit * 8
     ));
-    (used * 100 >= limit * TABLE_FULL_PERCENT).then(|| Finding::warning("neighbours", text, remedy))
+    (used * 100 >= limit * TABLE_FULL_PERCENT).then(|| Finding::warning(FindingId::Neighbours, text, remedy))
 }
 
 fn check_network(facts: &Facts) -> Vec<Finding> {
@@ -208,7 +208,7 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
             "stop the process or VXLAN device that uses it",
             format!("ss -l{flag}np 'sport = :{port}' && ip -d link show type vxlan"),
         );
-        found.push(Finding::error("ports-in-use", text, remedy));
+        found.push(Finding::error(FindingId::PortsInUse, text, remedy));
     }
     if let Some((interface, nodes)) = &facts.rp_filtered {
         let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
@@ -217,7 +217,7 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
             names.join(", ")
         );
         let remedy = Advice::run(format!("sysctl -w net.ipv4.conf.{interface}.rp_filter=2"));
-        found.push(Finding::error("rp-filter", text, remedy));
+        found.push(Finding::error(FindingId::RpFilter, text, remedy));
     }
     found
 }
@@ -247,7 +247,7 @@ fn check_certificate(facts: &Facts) -> Option<Finding> {
             "docker swarm leave --force",
         );
     }
-    Some(Finding::error("certificate", text, remedy))
+    Some(Finding::error(FindingId::Certificate, text, remedy))
 }
 
 fn format_duration(seconds: i64) -> String {
@@ -288,12 +288,12 @@ mod tests {
             has_cgroup2: false,
             ..healthy()
         };
-        assert_eq!(only(&no_cgroup2).id, "cgroup2");
+        assert_eq!(only(&no_cgroup2).id, FindingId::Cgroup2);
         let slow = Facts {
             sync: Some(("/var/lib/skep".into(), Duration::from_millis(120))),
             ..healthy()
         };
-        assert_eq!(only(&slow).id, "disk-speed");
+        assert_eq!(only(&slow).id, FindingId::DiskSpeed);
         let crowded = Facts {
             neighbours: vec![("ipv4", 100, 1024), ("ipv6", 1000, 1024)],
             ..healthy()
@@ -308,7 +308,7 @@ mod tests {
             vxlan: Some("Operation not supported".to_string()),
             ..healthy()
         };
-        assert_eq!(only(&no_vxlan).id, "vxlan");
+        assert_eq!(only(&no_vxlan).id, FindingId::Vxlan);
         let upgraded = Facts {
             refused_rules: Some("Could not process rule: No such file or directory".to_string()),
             ..healthy()

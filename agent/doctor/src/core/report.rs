@@ -4,40 +4,45 @@
 use std::cmp::Reverse;
 
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::{Finding, Severity};
+use skep_model::api::finding::{Finding, FindingId, Severity};
 
 /// Ids of findings that cause other findings, root cause first.
-const ROOT_CAUSES: [&str; 7] = [
-    "docker-swarm",
-    "disk",
-    "storage",
-    "docker",
-    "bpffs",
-    "nft",
-    "firewall-ports",
+const ROOT_CAUSES: [FindingId; 7] = [
+    FindingId::DockerSwarm,
+    FindingId::Disk,
+    FindingId::Storage,
+    FindingId::Docker,
+    FindingId::Bpffs,
+    FindingId::Nft,
+    FindingId::FirewallPorts,
 ];
 
 /// Sorts the findings, and removes ignored, duplicate and already explained ones.
 pub fn sort_and_filter(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
-    findings.retain(|finding| !ignored.contains(&finding.id));
-    let rank = |id: &str| {
+    findings.retain(|finding| !ignored.iter().any(|id| id == finding.id.as_str()));
+    let rank = |id: &FindingId| {
         ROOT_CAUSES
             .iter()
-            .position(|cause| *cause == id)
+            .position(|cause| cause == id)
             .unwrap_or(ROOT_CAUSES.len())
     };
-    findings.sort_by_cached_key(|f| (Reverse(f.severity), rank(&f.id), f.id.clone(), f.text.clone()));
+    findings.sort_by_cached_key(|f| (Reverse(f.severity), rank(&f.id), f.id.to_string(), f.text.clone()));
     findings.dedup();
     // Docker's own swarm uses the ports that Skep needs. Hide the port conflict, because its remedy would
     // be to stop Docker.
-    if findings.iter().any(|finding| finding.id == "docker-swarm") {
-        findings.retain(|finding| finding.id != "ports-in-use");
+    if findings
+        .iter()
+        .any(|finding| finding.id == FindingId::DockerSwarm)
+    {
+        findings.retain(|finding| finding.id != FindingId::PortsInUse);
     }
     // A closed port already explains why packets from other nodes do not arrive.
-    let rules = findings.iter().filter(|finding| finding.id == "firewall-ports");
+    let rules = findings
+        .iter()
+        .filter(|finding| finding.id == FindingId::FirewallPorts);
     let closed: Vec<u16> = rules.flat_map(|finding| finding.ports.clone()).collect();
     let is_explained = |finding: &Finding| {
-        finding.id != "firewall-ports"
+        finding.id != FindingId::FirewallPorts
             && !finding.ports.is_empty()
             && finding.ports.iter().all(|port| closed.contains(port))
     };
@@ -51,7 +56,7 @@ pub fn replace_own_command(findings: &mut [Finding]) {
     let own = findings.iter_mut().filter(|finding| finding.object.is_empty());
     for finding in own.filter(|finding| finding.advice.command.ends_with("skep doctor")) {
         let advice = &mut finding.advice;
-        if finding.id == "network" {
+        if finding.id == FindingId::Network {
             advice.command = "journalctl -u skep -n 50".to_string();
         } else if !finding.ports.is_empty() {
             // A rule that closes the port would have replaced this finding.
@@ -103,8 +108,8 @@ mod tests {
 
     #[test]
     fn findings_are_sorted_by_severity_and_deduplicated() {
-        let slow = Finding::warning("disk-speed", "slow", "buy another");
-        let down = Finding::error("network", "down", "");
+        let slow = Finding::warning(FindingId::DiskSpeed, "slow", "buy another");
+        let down = Finding::error(FindingId::Network, "down", "");
         let found = vec![slow.clone(), down.clone(), slow.clone()];
         let shown = sort_and_filter(found.clone(), &[]);
         assert_eq!(
@@ -119,10 +124,10 @@ mod tests {
     #[test]
     fn root_causes_are_listed_first() {
         let ids = ["agent", "disk", "network", "docker-swarm", "ports-in-use"];
-        let found = ids.map(|id| Finding::error(id, id, "")).to_vec();
+        let found = ids.map(|id| Finding::error(id.into(), id, "")).to_vec();
         let shown: Vec<String> = sort_and_filter(found, &[])
             .into_iter()
-            .map(|finding| finding.id)
+            .map(|finding| finding.id.to_string())
             .collect();
         assert_eq!(shown, ["docker-swarm", "disk", "agent", "network"]);
     }
@@ -130,10 +135,10 @@ mod tests {
     #[test]
     fn the_doctor_refers_to_itself_only_for_other_nodes() {
         let advice = Advice::new("open UDP 4789. On n1, get the command", "sudo skep doctor");
-        let finding = |id, object: &str, ports: &[u16]| Finding {
+        let finding = |id: &str, object: &str, ports: &[u16]| Finding {
             object: object.to_string(),
             ports: ports.to_vec(),
-            ..Finding::error(id, id, advice.clone())
+            ..Finding::error(id.into(), id, advice.clone())
         };
         let mut found = [
             finding("network", "", &[]),
@@ -154,9 +159,9 @@ mod tests {
 
     #[test]
     fn closed_port_is_reported_once() {
-        let on = |id, ports: &[u16]| Finding {
+        let on = |id: &str, ports: &[u16]| Finding {
             ports: ports.to_vec(),
-            ..Finding::error(id, id, "")
+            ..Finding::error(id.into(), id, "")
         };
         let found = vec![
             on("peer-vxlan", &[4789]),
@@ -165,7 +170,7 @@ mod tests {
         ];
         let shown: Vec<String> = sort_and_filter(found, &[])
             .into_iter()
-            .map(|finding| finding.id)
+            .map(|finding| finding.id.to_string())
             .collect();
         assert_eq!(shown, ["firewall-ports", "peer-probes"]);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skep_host::io::systemd::property;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use tokio::time::timeout;
 
 const UNIT: &str = "skep-backup.service";
@@ -25,7 +25,7 @@ async fn check_state(query: impl Future<Output = anyhow::Result<String>>) -> Opt
     let text = "the last nightly backup on this node failed";
     let explanation = "fix the error in journalctl -u skep-backup, and repeat the backup";
     let advice = Advice::new(explanation, "systemctl start skep-backup");
-    (state.ok()? == "failed").then(|| Finding::warning("backup", text, advice))
+    (state.ok()? == "failed").then(|| Finding::warning(FindingId::Backup, text, advice))
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_failed_backup_is_a_finding() {
         let in_state = |state: &str| check_state(ready(Ok(state.to_string())));
-        assert_eq!(in_state("failed").await.unwrap().id, "backup");
+        assert_eq!(in_state("failed").await.unwrap().id, FindingId::Backup);
         for state in ["inactive", "activating", ""] {
             assert_eq!(in_state(state).await, None, "{state}");
         }

@@ -77,7 +77,7 @@ fn reports_expiring_certificate() {
 }
 
 fn issue(id: &str, node: &str) -> HealthIssue {
-    HealthIssue::new(node, Finding::warning(id, format!("{id} {node}"), ""))
+    HealthIssue::new(node, Finding::warning(id.into(), format!("{id} {node}"), ""))
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn findings_omit_issues_of_local_node() {
     };
     let own = Finding {
         object: "web".into(),
-        ..Finding::warning("wrong-port", "", "")
+        ..Finding::warning(FindingId::WrongPort, "", "")
     };
     let known = [
         issue("node", "n1"),

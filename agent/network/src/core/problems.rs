@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use skep_ebpf_loader::Protocol;
 use skep_model::Unenforced;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::{Finding, Severity};
+use skep_model::api::finding::{Finding, FindingId, Severity};
 
 use crate::core::ports::Port;
 
@@ -64,7 +64,7 @@ pub struct Problem {
     pub affected: Vec<Affected>,
     advice: Advice,
     /// The id of this problem's [`Finding`].
-    id: &'static str,
+    id: FindingId,
     severity: Severity,
     /// The name of the service that this problem concerns. Empty if it concerns the node.
     pub service: String,
@@ -76,14 +76,14 @@ impl Problem {
             text: text.into(),
             affected: Vec::new(),
             advice: advice.into(),
-            id: "network-problem",
+            id: FindingId::NetworkProblem,
             severity: Severity::Error,
             service: String::new(),
         }
     }
 
     /// Creates a warning, which is a problem that has not broken anything yet.
-    pub fn warning(id: &'static str, text: String, advice: impl Into<Advice>) -> Problem {
+    pub fn warning(id: FindingId, text: String, advice: impl Into<Advice>) -> Problem {
         Problem {
             id,
             severity: Severity::Warning,
@@ -106,7 +106,7 @@ impl Problem {
         Finding {
             object: self.service.clone(),
             severity: self.severity,
-            ..Finding::error(self.id, &self.text, self.advice.clone())
+            ..Finding::error(self.id.clone(), &self.text, self.advice.clone())
         }
     }
 }

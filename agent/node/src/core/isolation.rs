@@ -5,11 +5,16 @@ use std::sync::Arc;
 
 use skep_model::TaskState;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::desired_state::DesiredState;
 
 /// The findings that blame a firewall for the silence of another node.
-const CLOSED_PORTS: [&str; 4] = ["peer-probes", "peer-vxlan", "peer-wireguard", "peer-manager"];
+const CLOSED_PORTS: [FindingId; 4] = [
+    FindingId::PeerProbes,
+    FindingId::PeerVxlan,
+    FindingId::PeerWireguard,
+    FindingId::PeerManager,
+];
 
 /// The finding for a node that a manager has refused as removed. `session_error` has the response of each
 /// manager.
@@ -20,7 +25,7 @@ pub fn removal(session_error: &str) -> Finding {
         "this node's tasks and its copy of the swarm's state",
         "docker swarm leave --force",
     );
-    Finding::error("removed", text, advice)
+    Finding::error(FindingId::Removed, text, advice)
 }
 
 /// Returns the assignments of a node after `docker node rm`. Its tasks stop at once, because their replacements
@@ -37,7 +42,7 @@ pub fn with_tasks_stopped(desired: &DesiredState) -> DesiredState {
 
 /// Drops the advice to open ports. For a node that reaches nobody, the others are more likely to be off.
 pub fn drop_closed_ports(findings: &mut Vec<Finding>) {
-    findings.retain(|finding| !CLOSED_PORTS.contains(&finding.id.as_str()));
+    findings.retain(|finding| !CLOSED_PORTS.contains(&finding.id));
 }
 
 #[cfg(test)]
@@ -46,10 +51,10 @@ mod tests {
 
     #[test]
     fn silent_nodes_are_not_blamed_on_a_firewall() {
-        let mut findings = ["peer-probes", "clock"]
+        let mut findings = [FindingId::PeerProbes, FindingId::Clock]
             .map(|id| Finding::error(id, "", ""))
             .to_vec();
         drop_closed_ports(&mut findings);
-        assert_eq!(findings, [Finding::error("clock", "", "")]);
+        assert_eq!(findings, [Finding::error(FindingId::Clock, "", "")]);
     }
 }

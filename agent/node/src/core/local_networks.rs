@@ -3,7 +3,7 @@
 
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::Assignments;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_orchestrator::ipam::{is_narrow_route, overlap, overlap_warning};
 
 /// Max number of networks that are reported to the managers. A router may have a million routes, so only the
@@ -42,7 +42,7 @@ pub fn overlaps(assignments: &Assignments, local: &[String]) -> Vec<Finding> {
         let text = overlap_warning(host_network, &subnet, &network.name);
         let (text, remedy) = text.rsplit_once(": ")?;
         Some(Finding::warning(
-            "overlap",
+            FindingId::Overlap,
             text.replacen("its own", "this host's own", 1),
             remedy,
         ))

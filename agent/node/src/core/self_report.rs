@@ -11,7 +11,7 @@ use std::time::Duration;
 use skep_doctor::core::docker_rules;
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{
     Address, Dsr, FullDisk, NodeDescription, NodeFinding, ProviderReport, TunnelKey, Unenforced,
 };
@@ -61,25 +61,25 @@ impl Component {
 
     /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. Returns `None`
     /// if they depend on further facts; `daemon/node_problems.rs` then chooses them.
-    fn advice(self) -> Option<(&'static str, Advice)> {
+    fn advice(self) -> Option<(FindingId, Advice)> {
         match self {
             Component::Metrics => Some((
-                "metrics",
+                FindingId::Metrics,
                 Advice::new(
                     "choose another port with skep metrics on --listen PORT, or stop the program that has it",
                     "ss -ltnp",
                 ),
             )),
             Component::Anycast => Some((
-                "network-problem",
+                FindingId::NetworkProblem,
                 Advice::new(
                     "the agent retries every second; see its routes",
                     "ip route show table 7946",
                 ),
             )),
-            Component::DockerRules => Some((docker_rules::ID, docker_rules::advice())),
+            Component::DockerRules => Some((FindingId::DockerRules, docker_rules::advice())),
             Component::DataRoot => Some((
-                "docker-data-root",
+                FindingId::DockerDataRoot,
                 Advice::new(
                     "update no service yet. Stop Docker, copy the volumes of these tasks to the new directory again, and start Docker",
                     "systemctl stop docker",
@@ -199,9 +199,9 @@ impl SelfReport {
         let others = self.problems().filter(|(_, text)| !is_described(text));
         let others = others.map(|(component, text)| {
             let id = if component == Component::Engine {
-                "docker"
+                FindingId::Docker
             } else {
-                "node"
+                FindingId::Node
             };
             Finding::warning(id, text, "")
         });
@@ -209,7 +209,7 @@ impl SelfReport {
         let mut texts: BTreeMap<(String, String), BTreeSet<String>> = BTreeMap::new();
         for finding in others.chain(known().cloned()) {
             texts
-                .entry((finding.object, finding.id))
+                .entry((finding.object, finding.id.to_string()))
                 .or_default()
                 .insert(finding.text);
         }
@@ -350,7 +350,7 @@ mod tests {
             .findings()
             .map(|found| (found.id, found.text))
             .collect();
-        assert_eq!(found, [("metrics".to_string(), "taken".to_string())]);
+        assert_eq!(found, [(FindingId::Metrics, "taken".to_string())]);
     }
 
     #[test]
@@ -361,11 +361,11 @@ mod tests {
             (Component::Outage, "cut"),
         ]);
         self_report.node_findings = vec![
-            Finding::error("storage", "full, so the manager has stopped", ""),
-            Finding::error("clock", "ahead", ""),
-            Finding::error("clock", "still ahead", ""),
+            Finding::error(FindingId::Storage, "full, so the manager has stopped", ""),
+            Finding::error(FindingId::Clock, "ahead", ""),
+            Finding::error(FindingId::Clock, "still ahead", ""),
         ];
-        self_report.engine_findings = vec![Finding::warning("docker-storage", "vfs", "")];
+        self_report.engine_findings = vec![Finding::warning(FindingId::DockerStorage, "vfs", "")];
         let reported = self_report.node_status(&NodeStatus::default(), None).findings;
         let ids = Vec::from_iter(reported.iter().map(|finding| finding.id.as_str()));
         assert_eq!(ids, ["clock", "docker", "docker-storage", "node", "storage"]);

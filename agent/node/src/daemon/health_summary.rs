@@ -4,7 +4,7 @@
 use skep_doctor::io::nightly_backup;
 use skep_model::Silence;
 use skep_model::api::condition::Condition;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::api::status::Overview;
 use skep_monitoring::health;
 use skep_monitoring::stats::disks;
@@ -21,7 +21,7 @@ pub struct Summary {
     pub findings: Vec<Finding>,
     pub silenced: Vec<Finding>,
     /// The ids of the findings that are silenced on this node.
-    pub silenced_checks: Vec<String>,
+    pub silenced_checks: Vec<FindingId>,
     /// Only a manager has an overview and conditions.
     pub overview: Option<Overview>,
     pub conditions: Vec<Condition>,
@@ -76,14 +76,14 @@ pub async fn summarize(daemon: &Daemon, mut own: Vec<Finding>) -> Summary {
         } else {
             &finding.object
         };
-        active().any(|silence| silence.matches(&finding.id, object))
+        active().any(|silence| silence.matches(finding.id.as_str(), object))
     });
     let on_node = active().filter(|silence| silence.object == node_id);
     let mut summary = Summary {
         own_counts: [findings.len(), silenced.len()],
         findings,
         silenced,
-        silenced_checks: on_node.map(|silence| silence.check.clone()).collect(),
+        silenced_checks: on_node.map(|silence| silence.check.as_str().into()).collect(),
         node_name,
         ..Summary::default()
     };
@@ -96,7 +96,9 @@ pub async fn summarize(daemon: &Daemon, mut own: Vec<Finding>) -> Summary {
         (summary.findings).extend(health::to_findings(swarm.issues, local, &own));
         // The other managers are silent only for this one, which reports that it is cut off.
         if manager.peer_with_leader().is_some() {
-            summary.findings.retain(|finding| finding.id != "managers");
+            summary
+                .findings
+                .retain(|finding| finding.id != FindingId::Managers);
         }
         (summary.silenced).extend(health::to_findings(swarm.silenced, local, &own));
         summary.overview = Some(overview(&state, &evidence.reachable_managers));

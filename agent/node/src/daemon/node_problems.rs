@@ -16,7 +16,7 @@ use skep_manager::ControlError;
 use skep_manager::state_dir::list_retained;
 use skep_model::api::advice::Advice;
 use skep_model::api::agent_report::{AgentReport, MemberInfo};
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_network::connectivity::core::messages::data_path_port;
 use skep_network::core::problems::{Problem, retry_advice};
 use skep_network::encryption::core::tunnel;
@@ -51,16 +51,16 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
     let mut found = match &*daemon.state.borrow() {
         State::Starting | State::Inactive | State::Pending => Vec::new(),
         State::Leaving(text) => vec![Finding::warning(
-            "membership",
+            FindingId::Membership,
             text,
             "Start the managers that are down",
         )],
         State::Locked(_) => vec![Finding::error(
-            "locked",
+            FindingId::Locked,
             "the manager of this node is locked",
             Advice::run("docker swarm unlock"),
         )],
-        State::Broken(error, _) => vec![Finding::error("stored-state", error, RECOVERY_REMEDY)],
+        State::Broken(error, _) => vec![Finding::error(FindingId::StoredState, error, RECOVERY_REMEDY)],
         State::Member(channels) => member_findings(&daemon.context, channels, outbound),
     };
     found.extend(controller::finding(&daemon.context.ui.borrow()));
@@ -72,7 +72,7 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
             "its damaged contents",
             format!("rm '{path}'"),
         );
-        Finding::warning("damaged-file", text, advice)
+        Finding::warning(FindingId::DamagedFile, text, advice)
     }));
     found.extend(
         in_place(|| list_retained(&daemon.context.state_dir))
@@ -89,7 +89,7 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
                     "the changes that only this manager had",
                     format!("rm -r '{path}'"),
                 );
-                Finding::warning("retained-data", text, advice)
+                Finding::warning(FindingId::RetainedData, text, advice)
             }),
     );
     found
@@ -99,7 +99,12 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
 /// would arrive only when they are no longer true. Omits lost packets that their receiver reports.
 pub fn for_managers(daemon: &Daemon) -> Vec<Finding> {
     let mut found = list(daemon, Outbound::Omit);
-    found.retain(|finding| !["session", "leader", "removed"].contains(&finding.id.as_str()));
+    found.retain(|finding| {
+        !matches!(
+            finding.id,
+            FindingId::Session | FindingId::Leader | FindingId::Removed
+        )
+    });
     found
 }
 
@@ -127,7 +132,8 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
         return vec![finding];
     }
     let mut found: Vec<Finding> = channels.self_report.borrow().findings().collect();
-    let mut error = |id: &str, text: String, advice: Advice| found.push(Finding::error(id, text, advice));
+    let mut error =
+        |id: FindingId, text: String, advice: Advice| found.push(Finding::error(id, text, advice));
     if let Some(network_error) = channels.problem(Component::NetworkStart) {
         let remedy = match lacks_address(channels) {
             true => Advice::from(ADDRESS_LOST_REMEDY),
@@ -136,7 +142,7 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
                 "sudo skep doctor",
             ),
         };
-        error("network", format!("{NOT_UP}: {network_error}"), remedy);
+        error(FindingId::Network, format!("{NOT_UP}: {network_error}"), remedy);
     }
     let is_waiting_for_disk = channels
         .manager()
@@ -150,10 +156,10 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
         };
         let explanation = "free up space on that disk, or mount it writable. Until then, this node gets no new \
                            tasks, and its manager may stop; both resume automatically. See the disk";
-        error("storage", text, Advice::new(explanation, show_disk));
+        error(FindingId::Storage, text, Advice::new(explanation, show_disk));
     } else if is_waiting_for_disk {
         error(
-            "storage",
+            FindingId::Storage,
             "the manager of this node has stopped, because its disk took no writes".to_string(),
             Advice::new(
                 "free up space on it, and the manager restarts automatically. See the disk",
@@ -163,7 +169,7 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
     }
     let role = channels.role_status.borrow().clone();
     if !role.error.is_empty() {
-        error("role", role.error, retry_advice());
+        error(FindingId::Role, role.error, retry_advice());
     }
     let session = channels.session_status.borrow().clone();
     if session.manager.is_none() && !session.last_error.is_empty() {
@@ -178,7 +184,7 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
             fate_of_tasks(context, channels)
         );
         error(
-            "session",
+            FindingId::Session,
             format!("no manager responds to this node: {}", session.last_error),
             remedy.into(),
         );
@@ -192,7 +198,7 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
             nat.local, nat.public
         );
         found.push(Finding::warning(
-            "nat",
+            FindingId::Nat,
             text,
             Advice::run("systemctl restart skep"),
         ));
@@ -246,15 +252,15 @@ fn manager_findings(channels: &MemberChannels) -> Vec<Finding> {
     }
     if let Some(text) = manager.hung_disk() {
         let advice = Advice::new("look for errors of the disk", "dmesg --level err,warn");
-        return vec![Finding::error("storage", text, advice)];
+        return vec![Finding::error(FindingId::Storage, text, advice)];
     }
     if let Some(reason) = &*manager.halted().borrow() {
         let text = ControlError::Halted(reason.clone()).to_string();
-        return vec![Finding::error("manager", text, RECOVERY_REMEDY)];
+        return vec![Finding::error(FindingId::Manager, text, RECOVERY_REMEDY)];
     }
     let mut found = Vec::new();
     let notice = manager.notice();
-    found.extend(notice.map(|notice| Finding::warning("manager-data", notice, RECOVERY_REMEDY)));
+    found.extend(notice.map(|notice| Finding::warning(FindingId::ManagerData, notice, RECOVERY_REMEDY)));
     if manager.leader().borrow().is_none() {
         found.push(no_leader(manager.peer_with_leader(), is_isolated(channels)));
     }
@@ -266,7 +272,7 @@ fn no_leader(peer: Option<String>, is_isolated: bool) -> Finding {
     if let Some(peer) = peer {
         let text =
             format!("this manager has no contact with the swarm's leader, but the manager at {peer} has");
-        return Finding::error("leader", text, CUT_OFF_REMEDY);
+        return Finding::error(FindingId::Leader, text, CUT_OFF_REMEDY);
     }
     let remedy = if is_isolated {
         ISOLATED_REMEDY
@@ -274,7 +280,7 @@ fn no_leader(peer: Option<String>, is_isolated: bool) -> Finding {
         NO_QUORUM_REMEDY
     };
     Finding::error(
-        "leader",
+        FindingId::Leader,
         "either the swarm has no leader and accepts no changes, or this manager is cut off from the others: more than half of the managers must reach each other",
         format!("{remedy}. {RECONNECT_REMEDY}"),
     )
@@ -297,7 +303,7 @@ fn program_findings() -> Vec<Finding> {
         "systemctl restart skep",
     );
     let errors = in_place(|| Program::ALL.map(|program| program.open().err()));
-    let finding = |error| Finding::warning("programs", chain(&error), remedy.clone());
+    let finding = |error| Finding::warning(FindingId::Programs, chain(&error), remedy.clone());
     errors.into_iter().flatten().map(finding).collect()
 }
 

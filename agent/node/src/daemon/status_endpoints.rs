@@ -23,7 +23,7 @@ use skep_model::api::Fallible;
 use skep_model::api::agent_report::AgentReport;
 use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::api::certificates::CertificateList;
-use skep_model::api::finding::health;
+use skep_model::api::finding::{FindingId, health};
 use skep_model::api::gateway::RouterStats;
 use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::api::metrics::MetricsStatus;
@@ -243,7 +243,7 @@ fn member_status(channels: &MemberChannels) -> MemberStatus {
     // The clock finding is left out, because `skep status` shows it in a separate row.
     let findings = warnings::findings(channels, warnings::Outbound::Include)
         .into_iter()
-        .filter(|finding| finding.id != "clock");
+        .filter(|finding| finding.id != FindingId::Clock);
     problems.extend(findings.map(|finding| finding.to_line()));
     let peers = desired.assignments.peers.values().map(|peer| PeerSummary {
         id: peer.node_id.clone(),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use skep_model::Assignments;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_network::connectivity::core::messages::FaultFormatter;
 use skep_orchestrator::clock_skew;
 use skep_orchestrator::network::encryption;
@@ -56,7 +56,7 @@ pub fn findings(channels: &MemberChannels, outbound: Outbound) -> Vec<Finding> {
     findings.extend(clock.and_then(|text| {
         let (text, remedy) = text.split_once(": ")?;
         Some(Finding::error(
-            "clock",
+            FindingId::Clock,
             format!("the clock of this host is {text}"),
             Advice::new(remedy, "timedatectl set-ntp true"),
         ))

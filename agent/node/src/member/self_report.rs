@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, select_all};
 use skep_manager::{ControlError, Manager};
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{NodeDescription, ProviderReport, Unenforced};
 use skep_network::Network;
 use skep_network::core::problems::{Affected, Problem, unenforced};
@@ -81,7 +81,7 @@ fn summarize(problems: &[Problem], faults: &[Finding]) -> Option<Unenforced> {
         .flat_map(|problem| &problem.affected)
         .copied()
         .collect();
-    if faults.iter().any(|fault| fault.id == "peer-wireguard") {
+    if faults.iter().any(|fault| fault.id == FindingId::PeerWireguard) {
         affected.insert(Affected::Encryption);
     }
     unenforced(&affected)

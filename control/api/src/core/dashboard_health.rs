@@ -32,13 +32,13 @@ pub fn service_health(conditions: &[Condition]) -> BTreeMap<String, ServiceHealt
 
 #[cfg(test)]
 mod tests {
-    use skep_model::api::finding::Finding;
+    use skep_model::api::finding::{Finding, FindingId};
 
     use super::*;
 
     #[test]
     fn a_service_has_the_worst_health_of_its_parts() {
-        let failing = |object| Condition::failing(object, Finding::error("id", "text", ""));
+        let failing = |object| Condition::failing(object, Finding::error(FindingId::Service, "text", ""));
         let conditions = [
             ("service", Condition::working("web")),
             ("route", failing("web")),

@@ -2,6 +2,7 @@
 //! request must match a current finding unless it is forced. A forced request must name a known check.
 
 use skep_model::api::condition::{Condition, State};
+use skep_model::api::finding::FindingId;
 use skep_model::api::silences::AddSilence;
 use skep_model::api::status::Status;
 use skep_orchestrator::conditions::silences::{is_named, object_name};
@@ -9,24 +10,10 @@ use skep_orchestrator::state::ClusterState;
 
 /// The max number of findings that an error suggests.
 const MAX_SUGGESTIONS: usize = 10;
-/// The ids of all findings, as `docs/reference/troubleshooting.md` lists them.
-const CHECKS: &str = "\
-    agent alerts backup bpffs certificate cgroup2 clock commands conntrack container-name crash-loop cron \
-    damaged-file dashboard disk disk-full disk-speed docker docker-data-root \
-    docker-live-restore docker-memory docker-rules \
-    docker-socket docker-storage docker-swarm docker-tcp docker-user docker-version dsr feature-level \
-    firewall-dns firewall-forward firewall-mesh firewall-ports firewall-unreadable floating-ip flow-table \
-    gateway-certificate gateway-route gwbridge-filtered iptables-variants ipv4-only kernel label leader \
-    locked manager manager-data managers membership metrics nat neighbours network network-problem nft \
-    node node-claim node-down overlap peer-duplicate peer-manager peer-mtu peer-nat peer-probes peer-vxlan \
-    peer-wireguard ports-in-use programs removed retained-data role rp-filter service session storage \
-    stored-state time trusted-ips unencrypted unknown update volume-backup volume-data volume-duplicate \
-    volume-failover volume-fresh volume-lease volume-password volume-prune volume-replication \
-    volume-restored volume-retained volume-split vxlan wrong-port";
 /// These names silence the alert rules of `packaging/prometheus/skep.rules.yml` that have no finding.
 const RULE_CHECKS: [&str; 3] = ["cpu", "memory", "dropped-packets"];
 /// The checks that can concern the whole swarm.
-const SWARM_CHECKS: [&str; 3] = ["managers", "alerts", "unknown"];
+const SWARM_CHECKS: [FindingId; 3] = [FindingId::Managers, FindingId::Alerts, FindingId::Unknown];
 
 /// Formats a check and an object as `skep silence` takes them.
 pub fn describe(check: &str, object: &str) -> String {
@@ -52,7 +39,8 @@ pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> R
             "{check:?} is not the name of a finding, such as node-down"
         ));
     }
-    let has_finding = |condition: &Condition| matches!(&condition.state, State::Failing { findings } if findings.iter().any(|one| one.id == check));
+    let finding_id = FindingId::from(check);
+    let has_finding = |condition: &Condition| matches!(&condition.state, State::Failing { findings } if findings.iter().any(|one| one.id == finding_id));
     let fails = |object: &str| (status.conditions.iter()).any(|one| one.object == object && has_finding(one));
     let nodes = Vec::from_iter(state.nodes.keys().filter(|id| is_named(state, id, name)));
     let object = match nodes[..] {
@@ -74,13 +62,13 @@ pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> R
         }
     };
     let mut listed = status.findings.iter().chain(&status.silenced);
-    let is_listed = listed.any(|one| one.id == check && one.object == object_name(state, object));
-    let mut known = CHECKS.split(' ').chain(RULE_CHECKS);
+    let is_listed = listed.any(|one| one.id == finding_id && one.object == object_name(state, object));
+    let is_known = FindingId::ALL.contains(&finding_id) || RULE_CHECKS.contains(&check);
     let problem = if is_listed || fails(object) {
         return Ok(object.to_string());
-    } else if !known.any(|one| one == check) {
+    } else if !is_known {
         format!("no finding has the name {check}")
-    } else if name.is_empty() && !SWARM_CHECKS.contains(&check) {
+    } else if name.is_empty() && !SWARM_CHECKS.contains(&finding_id) {
         format!("{check} needs the name of a node, a service or another object")
     } else if request.force {
         return Ok(object.to_string());
@@ -93,7 +81,7 @@ pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> R
 
 fn suggestions(status: &Status) -> String {
     let findings = status.findings.iter().take(MAX_SUGGESTIONS);
-    let names = Vec::from_iter(findings.map(|finding| describe(&finding.id, &finding.object)));
+    let names = Vec::from_iter(findings.map(|finding| describe(finding.id.as_str(), &finding.object)));
     match names.is_empty() {
         true => "The swarm has no findings".to_string(),
         false => format!("The swarm has: {}", names.join(", ")),
@@ -102,7 +90,6 @@ fn suggestions(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use skep_model::api::finding::Finding;
@@ -130,10 +117,11 @@ mod tests {
             ..Finding::warning(id, "", "")
         };
         let status = Status {
-            findings: vec![finding("node-down"), finding("service")],
+            findings: vec![finding(FindingId::NodeDown), finding(FindingId::Service)],
             conditions: vec![
-                Condition::failing("id1", finding("node-down")),
-                Condition::failing("db", finding("service")),
+                Condition::failing("id1", finding(FindingId::NodeDown)),
+                Condition::failing("db", finding(FindingId::Service)),
+                Condition::failing("db", finding("gpu-lost".into())),
                 Condition::working("web"),
                 Condition::working(""),
             ],
@@ -159,12 +147,9 @@ mod tests {
     }
 
     #[test]
-    fn the_checks_are_those_of_the_manual() {
-        let page = include_str!("../../../../docs/reference/troubleshooting.md");
-        let rows = page
-            .lines()
-            .filter_map(|line| line.strip_prefix("| `")?.split('`').next());
-        assert_eq!(BTreeSet::from_iter(CHECKS.split(' ')), BTreeSet::from_iter(rows));
+    fn a_finding_of_a_later_version_can_be_silenced_while_it_lasts() {
+        assert_eq!(resolved("gpu-lost", "db", false).unwrap(), "db");
+        assert!(resolved("gpu-lost", "web", true).is_err());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests that a wrong label which came with a migration only causes warnings.
 
+use skep_model::api::finding::FindingId;
 use skep_model::{Change, CreateService};
 use skep_orchestrator::conditions::{Evidence, evaluate, issues};
 
@@ -19,7 +20,7 @@ async fn a_stored_typo_warns_and_a_new_typo_is_refused() {
     let is_reported = || {
         issues(&evaluate(&server.swarm.state(), &Evidence::default()))
             .iter()
-            .any(|issue| issue.matches("label", "service web"))
+            .any(|issue| issue.matches(&FindingId::Label, "service web"))
     };
     let clean = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web"}}});
     let mut typo = clean.clone();

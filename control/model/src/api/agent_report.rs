@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::finding::Finding;
+use super::finding::{Finding, FindingId};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AgentReport {
@@ -14,7 +14,7 @@ pub struct AgentReport {
     pub silenced: Vec<Finding>,
     /// The ids of the findings that are silenced on this node. The doctor applies them to its own checks.
     #[serde(default)]
-    pub silenced_checks: Vec<String>,
+    pub silenced_checks: Vec<FindingId>,
     /// `None` if the node is not in a swarm.
     pub member: Option<MemberInfo>,
 }

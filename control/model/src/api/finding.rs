@@ -1,8 +1,11 @@
 //! A finding is a problem that a check found. It has a severity, a one-sentence description and advice. The
 //! swarm's conditions (`condition.rs`), the agent and `skep doctor` all report findings.
 
+mod id;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::id::FindingId;
 use super::advice::Advice;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,9 +28,7 @@ impl Severity {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The name of the check, such as `peer-vxlan`. An id never changes, because users look up and silence
-    /// findings by id.
-    pub id: String,
+    pub id: FindingId,
     /// The name of the object that the finding concerns, as `skep silence add` takes it. Empty if it concerns
     /// the whole swarm. A node's checks leave it empty if the finding concerns that node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -71,7 +72,7 @@ impl Health {
 
 /// Summarizes the findings. A finding with the id `unknown` stands for missing evidence.
 pub fn health(findings: &[Finding]) -> Health {
-    let failures = findings.iter().filter(|finding| finding.id != "unknown");
+    let failures = findings.iter().filter(|finding| finding.id != FindingId::Unknown);
     match failures.map(|finding| finding.severity).max() {
         None if findings.is_empty() => Health::Healthy,
         None => Health::Unknown,
@@ -88,9 +89,9 @@ impl Finding {
         }
     }
 
-    pub fn error(id: &str, text: impl Into<String>, advice: impl Into<Advice>) -> Finding {
+    pub fn error(id: FindingId, text: impl Into<String>, advice: impl Into<Advice>) -> Finding {
         Finding {
-            id: id.to_string(),
+            id,
             object: String::new(),
             severity: Severity::Error,
             text: text.into(),
@@ -99,7 +100,7 @@ impl Finding {
         }
     }
 
-    pub fn warning(id: &str, text: impl Into<String>, advice: impl Into<Advice>) -> Finding {
+    pub fn warning(id: FindingId, text: impl Into<String>, advice: impl Into<Advice>) -> Finding {
         Finding {
             severity: Severity::Warning,
             ..Finding::error(id, text, advice)

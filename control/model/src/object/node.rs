@@ -313,7 +313,7 @@ impl Unenforced {
 /// worker has chosen.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct NodeFinding {
-    /// See [`crate::api::finding::Finding::id`].
+    /// A [`crate::api::finding::FindingId`] as text.
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]

@@ -2,7 +2,7 @@
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{BackupRepository, Node, SECOND, ServiceSpec, Timestamp, VolumeRecord};
 
 use super::evidence::Evidence;
@@ -43,7 +43,7 @@ fn without_repository(spec: &ServiceSpec) -> Option<Condition> {
     );
     Some(Condition::failing(
         name,
-        Finding::warning("volume-backup", text, advice),
+        Finding::warning(FindingId::VolumeBackup, text, advice),
     ))
 }
 
@@ -98,7 +98,7 @@ fn of_group(
     );
     Some(Condition::failing(
         &object,
-        Finding::warning("volume-backup", text, advice),
+        Finding::warning(FindingId::VolumeBackup, text, advice),
     ))
 }
 
@@ -108,12 +108,18 @@ fn password_is_unconfirmed(repository: &BackupRepository) -> Option<Finding> {
         "confirm it; if you no longer have it, use skep volume backup password create",
         "skep volume backup password confirm",
     );
-    (!repository.unconfirmed_password.is_empty()).then(|| Finding::warning("volume-password", text, advice))
+    (!repository.unconfirmed_password.is_empty())
+        .then(|| Finding::warning(FindingId::VolumePassword, text, advice))
 }
 
 fn prune_failed(repository: &BackupRepository) -> Option<Finding> {
     let error = &repository.prune_error;
     let text = format!("old backups of volumes could not be removed: {error}");
-    (!error.is_empty())
-        .then(|| Finding::warning("volume-prune", text, Advice::run("skep volume backup prune")))
+    (!error.is_empty()).then(|| {
+        Finding::warning(
+            FindingId::VolumePrune,
+            text,
+            Advice::run("skep volume backup prune"),
+        )
+    })
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use crate::assign::endpoints::{service_assignments, task_endpoints};
@@ -51,7 +51,7 @@ pub(super) fn refused(node: &Node) -> Option<Finding> {
         "correct the host, or remove the node that is wrong",
         "docker node ls",
     );
-    Some(Finding::warning("node-claim", text, advice))
+    Some(Finding::warning(FindingId::NodeClaim, text, advice))
 }
 
 /// Returns a finding for each plain container that has the name of a service or task on its network, with
@@ -82,7 +82,11 @@ pub(super) fn taken_names(state: &ClusterState) -> Vec<(String, Finding)> {
             state.name_of_node(&attachment.node_id),
             network.spec.name
         );
-        let finding = Finding::warning("container-name", text, "give the container another name or alias");
+        let finding = Finding::warning(
+            FindingId::ContainerName,
+            text,
+            "give the container another name or alias",
+        );
         Some((attachment.id.to_string(), finding))
     });
     findings.collect()
@@ -145,5 +149,8 @@ pub(super) fn excluded_proxy(state: &ClusterState) -> Option<(String, Finding)> 
         node_name(node)
     );
     let advice = "list the proxies' exact addresses in trusted-ips, instead of a range";
-    Some((node.id.to_string(), Finding::warning("trusted-ips", text, advice)))
+    Some((
+        node.id.to_string(),
+        Finding::warning(FindingId::TrustedIps, text, advice),
+    ))
 }

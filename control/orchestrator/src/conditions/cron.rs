@@ -2,7 +2,7 @@
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use super::evidence::Evidence;
@@ -40,7 +40,7 @@ pub fn condition(
     let name = &spec.name;
     if let Err(error) = settings(&swarm_labels(state), &spec.labels) {
         let text = format!("service {name} never runs: {error}");
-        return Condition::failing(name, Finding::warning("cron", text, "fix the label"));
+        return Condition::failing(name, Finding::warning(FindingId::Cron, text, "fix the label"));
     }
     // A missed time needs no catching up after a later time was handled, or while a run is in progress.
     let is_idle = status.running().next().is_none();
@@ -68,7 +68,7 @@ pub fn condition(
     let problem = job_waits_for_data(state, service_tasks).or_else(|| is_open.then(in_progress).flatten());
     // A failure has one id during and after its run, so that it has one silence and one alert.
     let problem = problem.map(|finding| Finding {
-        id: "cron".to_string(),
+        id: FindingId::Cron,
         ..finding
     });
     let reported = node_findings::of_service(state, service_tasks.service);
@@ -101,7 +101,7 @@ fn bad_result(service_tasks: &ServiceTasks, results: &[&Run]) -> Option<Finding>
         ),
         RunState::Replaced | RunState::Complete | RunState::Running | RunState::Skipped => return None,
     };
-    Some(Finding::warning("cron", text, advice))
+    Some(Finding::warning(FindingId::Cron, text, advice))
 }
 
 fn failed_run_advice(service_tasks: &ServiceTasks, run: &Run) -> Advice {
@@ -128,5 +128,5 @@ fn blocks_schedule(name: &str, status: &CronStatus, now: Timestamp) -> Option<Fi
         "the run in progress",
         format!("skep cron run --replace {name}"),
     );
-    (is_skipping && age >= MAX_BLOCKING_PERIOD).then(|| Finding::warning("cron", text, advice))
+    (is_skipping && age >= MAX_BLOCKING_PERIOD).then(|| Finding::warning(FindingId::Cron, text, advice))
 }

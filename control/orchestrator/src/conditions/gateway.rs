@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skep_model::NodeState;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 
 use super::backends::{without_gateway_task, without_task};
 use super::evidence::{Certificate, Evidence};
@@ -34,7 +34,7 @@ pub fn routes(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let all = first_errors.into_iter().map(|(service, error)| {
         let finding = error.map(|error| {
             let text = format!("service {service}: {error}");
-            Finding::warning("gateway-route", text, Advice::run("skep gateway ls"))
+            Finding::warning(FindingId::GatewayRoute, text, Advice::run("skep gateway ls"))
         });
         let no_backend = || without_task(state, state.service_named(service)?, now);
         match no_gateway_task.clone().or_else(no_backend) {
@@ -70,7 +70,7 @@ fn unreachable_services(state: &ClusterState) -> BTreeMap<&String, Finding> {
         let explanation = "correct the port or the scheme in the route's labels, or make the tasks listen on \
                            the port at all addresses. Their log may name the port";
         let advice = Advice::new(explanation, log_advice(service).command);
-        (service, Finding::error("gateway-route", text, advice))
+        (service, Finding::error(FindingId::GatewayRoute, text, advice))
     });
     findings.collect()
 }
@@ -86,7 +86,10 @@ fn routes_without_gateway(state: &ClusterState) -> Vec<Condition> {
             "remove its skep.http labels; or start the gateway, which publishes ports 80 and 443",
             "skep gateway on",
         );
-        Condition::failing(&spec.name, Finding::warning("gateway-route", text, advice))
+        Condition::failing(
+            &spec.name,
+            Finding::warning(FindingId::GatewayRoute, text, advice),
+        )
     });
     all.collect()
 }
@@ -98,7 +101,11 @@ pub fn certificates(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let ordered = evidence.first_orders.iter().map(|(names, error)| {
         let finding = error.as_ref().map(|error| {
             let text = format!("there is no certificate for {names}, and ordering one fails: {error}");
-            Finding::warning("gateway-certificate", text, Advice::run(LIST_CERTIFICATES))
+            Finding::warning(
+                FindingId::GatewayCertificate,
+                text,
+                Advice::run(LIST_CERTIFICATES),
+            )
         });
         Condition::starting(names).with_findings(finding)
     });
@@ -127,7 +134,7 @@ fn expires(names: &str, certificate: &Certificate, now: i64) -> Option<Finding> 
         )),
     };
     Some(match left {
-        ..=0 => Finding::error("gateway-certificate", text, advice),
-        _ => Finding::warning("gateway-certificate", text, advice),
+        ..=0 => Finding::error(FindingId::GatewayCertificate, text, advice),
+        _ => Finding::warning(FindingId::GatewayCertificate, text, advice),
     })
 }

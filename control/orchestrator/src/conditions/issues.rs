@@ -2,7 +2,7 @@
 
 use skep_model::Timestamp;
 use skep_model::api::condition::{Condition, Reporting, State};
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 
 use super::silences::{is_silenced, object_name};
 use crate::state::ClusterState;
@@ -55,8 +55,8 @@ impl HealthIssue {
         }
     }
 
-    pub fn matches(&self, id: &str, object: &str) -> bool {
-        self.finding.id == id && self.object == object
+    pub fn matches(&self, id: &FindingId, object: &str) -> bool {
+        self.finding.id == *id && self.object == object
     }
 }
 
@@ -68,7 +68,9 @@ pub fn issues(conditions: &[Condition]) -> Vec<HealthIssue> {
             _ if condition.reporting == Reporting::ByCause => continue,
             State::Working | State::Starting => continue,
             State::Failing { findings } => findings.clone(),
-            State::Unknown { reason, advice } => vec![Finding::warning("unknown", reason, advice.clone())],
+            State::Unknown { reason, advice } => {
+                vec![Finding::warning(FindingId::Unknown, reason, advice.clone())]
+            }
         };
         all.extend(findings.into_iter().map(|finding| HealthIssue {
             progress: condition.progress,

@@ -5,7 +5,7 @@
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::{Condition, Reporting, State};
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use super::evidence::Evidence;
@@ -64,7 +64,7 @@ impl<'a> Enforcement<'a> {
                 let name = node_name(node);
                 let text = format!("{object} does not work on node {name}");
                 let advice = Advice::new(format!("find the cause on {name}"), "sudo skep doctor");
-                let finding = Finding::error("node", text, advice);
+                let finding = Finding::error(FindingId::Node, text, advice);
                 Condition::failing(object, finding).reported(match is_silenced(node) {
                     true => Reporting::Everywhere,
                     false => Reporting::ByCause,
@@ -90,7 +90,7 @@ pub fn published_ports(state: &ClusterState, evidence: &Evidence) -> Vec<Conditi
         let without_task = backends::without_task(state, service, now);
         let dropped = dsr_is_dropped(state, service);
         let mut reported = node_findings::of_service(state, service).into_iter();
-        let closed = reported.find(|finding| finding.id == node_findings::WRONG_PORT);
+        let closed = reported.find(|finding| finding.id == FindingId::WrongPort);
         let mut reporting = Reporting::Everywhere;
         all.extend(service.ports.iter().map(|port| {
             let protocol = port.protocol().as_str();
@@ -134,7 +134,7 @@ fn dsr_is_dropped(state: &ClusterState, service: &Service) -> Option<Finding> {
         "turn off the network's source address checks; or set the mode back, also in the stack file",
         format!("docker service update --detach --label-add {MODE_LABEL}=mesh {name}"),
     );
-    Some(Finding::warning("dsr", text, advice))
+    Some(Finding::warning(FindingId::Dsr, text, advice))
 }
 
 pub fn encryption(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
@@ -203,7 +203,7 @@ fn floating_ip(state: &ClusterState, address: &FloatingIp, evidence: &Evidence) 
     };
     let text = format!("no node holds floating IP {ip}");
     let finding = Finding::error(
-        "floating-ip",
+        FindingId::FloatingIp,
         text,
         Advice::new(explanation, "skep floating-ip ls"),
     );
@@ -220,7 +220,7 @@ fn conflict(address: &FloatingIp, ip: &str) -> Finding {
          address that answers"
     };
     Finding::error(
-        "floating-ip",
+        FindingId::FloatingIp,
         text,
         Advice::new(explanation, "skep floating-ip ls"),
     )
@@ -244,7 +244,7 @@ fn second_host(address: &FloatingIp, ip: &str, holder: &Node) -> Option<Finding>
         ),
         "ip neighbour",
     );
-    Some(Finding::error("floating-ip", text, advice))
+    Some(Finding::error(FindingId::FloatingIp, text, advice))
 }
 
 fn has_hook(node: &Node) -> bool {
@@ -257,7 +257,7 @@ fn no_majority(ip: &str, holder: Option<&Node>) -> Finding {
         format!("floating IP {ip} is held without a majority by {name}, so a second node may hold it too");
     let explanation = "start most of its observers, and check that they reach each other";
     Finding::warning(
-        "floating-ip",
+        FindingId::FloatingIp,
         text,
         Advice::new(explanation, "skep floating-ip ls"),
     )
@@ -275,5 +275,5 @@ fn provider_failed(state: &ClusterState, address: &FloatingIp, holder: u32) -> O
         status.detail
     );
     let advice = format!("fix the --floating-ip-hook of {name}; Skep calls it again");
-    (status.state() == ProviderState::Failed).then(|| Finding::error("floating-ip", text, advice))
+    (status.state() == ProviderState::Failed).then(|| Finding::error(FindingId::FloatingIp, text, advice))
 }

@@ -4,48 +4,48 @@
 //! All of them are warnings here, as for a node that is down: the other nodes still work.
 
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use super::silences::is_silenced;
 use crate::state::{ClusterState, node_name, serving};
 
-/// The id for a problem that has no other id.
-const OTHER: &str = "node";
-pub const WRONG_PORT: &str = "wrong-port";
 const MAX_ID_LENGTH: usize = 32;
 
 /// A node is not trusted with its ids, because they become labels of metrics. It also must not claim that it
 /// is down, or that evidence is missing.
-fn id_of(finding: &NodeFinding) -> &str {
+fn id_of(finding: &NodeFinding) -> FindingId {
     let id = finding.id.as_str();
     let is_valid = (1..=MAX_ID_LENGTH).contains(&id.len())
         && id
             .chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
-        && !["node-down", "unknown"].contains(&id);
-    if is_valid { id } else { OTHER }
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    match FindingId::from(id) {
+        FindingId::NodeDown | FindingId::Unknown => FindingId::Node,
+        id if is_valid => id,
+        _ => FindingId::Node,
+    }
 }
 
 /// The id and the text of each finding that concerns the node itself.
-fn about_node(node: &Node) -> Vec<(&str, &str)> {
+fn about_node(node: &Node) -> Vec<(FindingId, &str)> {
     let own = node.findings.iter().filter(|finding| finding.service.is_empty());
     let mut all = Vec::from_iter(own.map(|finding| (id_of(finding), finding.text.as_str())));
     if all.is_empty() && !node.message.is_empty() {
-        all.push((OTHER, &node.message));
+        all.push((FindingId::Node, &node.message));
     }
     all
 }
 
 /// Whether the node reports a finding with this id about itself.
-pub fn is_reported_by(node: &Node, id: &str) -> bool {
-    about_node(node).iter().any(|(other, _)| *other == id)
+pub fn is_reported_by(node: &Node, id: &FindingId) -> bool {
+    about_node(node).iter().any(|(other, _)| other == id)
 }
 
 /// Whether a finding that the node reports about itself is silenced.
 pub fn has_silenced(state: &ClusterState, node: &Node, now: Timestamp) -> bool {
     let mut ids = about_node(node).into_iter().map(|(id, _)| id);
-    ids.any(|id| is_silenced(state, id, &node.id, now))
+    ids.any(|id| is_silenced(state, &id, &node.id, now))
 }
 
 pub fn of_node(node: &Node) -> Vec<Finding> {

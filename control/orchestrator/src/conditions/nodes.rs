@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::{Condition, Reporting};
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use super::evidence::Evidence;
@@ -75,12 +75,12 @@ pub fn condition(state: &ClusterState, node: &Node) -> Condition {
     let reported = node_findings::of_node(node);
     let finding = match node.state() {
         _ if is_down(node) && node.imported_role.is_some() => Finding::warning(
-            "node-down",
+            FindingId::NodeDown,
             format!("node {name} has not come over from Docker Swarm yet"),
             Advice::run("skep migrate status"),
         ),
         NodeState::Down | NodeState::Disconnected => Finding::warning(
-            "node-down",
+            FindingId::NodeDown,
             match is_drained(node).then(|| why_needed(state, node)).flatten() {
                 Some(reason) => format!("node {name} is down; it is drained, but {reason}"),
                 None => format!("node {name} is down"),
@@ -138,7 +138,11 @@ pub fn disk_finding(name: &str, disk: &FullDisk) -> Finding {
     let text =
         format!("the disk of {dir} on node {name} is nearly full: {left:.1} of {size:.0} GiB are left");
     let explanation = format!("enlarge the disk, or free up space. On {name}, see what Docker uses");
-    Finding::warning("disk-full", text, Advice::new(explanation, "docker system df"))
+    Finding::warning(
+        FindingId::DiskFull,
+        text,
+        Advice::new(explanation, "docker system df"),
+    )
 }
 
 /// Silent managers trigger no alert while the swarm could lose one more and keep its quorum.
@@ -164,6 +168,6 @@ pub fn managers(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         true => Reporting::WithoutAlert,
         false => Reporting::Everywhere,
     };
-    let finding = Finding::warning("managers", text, advice);
+    let finding = Finding::warning(FindingId::Managers, text, advice);
     vec![Condition::failing("", finding).reported(reporting)]
 }

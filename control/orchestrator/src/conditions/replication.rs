@@ -3,7 +3,7 @@
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use super::evidence::Evidence;
@@ -68,7 +68,7 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
             "those writes",
             format!("skep volume rm {name}"),
         );
-        let finding = Finding::warning("volume-retained", text, advice);
+        let finding = Finding::warning(FindingId::VolumeRetained, text, advice);
         all.push(Condition::failing(&format!("{from}/{name}"), finding));
     }
     all
@@ -109,7 +109,7 @@ fn standby_is_stale(state: &ClusterState, group: &ConsistencyGroup, now: Timesta
         Some(_) => return None,
     };
     Some(Finding::warning(
-        "volume-replication",
+        FindingId::VolumeReplication,
         text,
         Advice::run("skep volume replication status"),
     ))
@@ -146,7 +146,7 @@ fn lease_is_missing(
         "{} cannot fail over automatically: {reason}",
         subject(state, group)
     );
-    Some(Finding::warning("volume-lease", text, advice))
+    Some(Finding::warning(FindingId::VolumeLease, text, advice))
 }
 
 fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &str) -> Option<Finding> {
@@ -161,7 +161,7 @@ fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &
         subject(state, group)
     );
     Some(Finding::warning(
-        "volume-lease",
+        FindingId::VolumeLease,
         text,
         format!("fix the cause, or remove the label {FAILOVER}"),
     ))
@@ -196,5 +196,5 @@ fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timest
         _ => {}
     }
     let advice = failover::recovery_advice(state, group.node_id);
-    Some(Finding::error("volume-failover", text, advice))
+    Some(Finding::error(FindingId::VolumeFailover, text, advice))
 }

@@ -2,7 +2,7 @@
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use super::evidence::Evidence;
@@ -63,11 +63,11 @@ fn keeps_crashing(service_tasks: &ServiceTasks, slots: &[Slot], now: Timestamp) 
     let loops = slots.iter().filter_map(|slot| slot.crash_loop(now));
     let worst = loops.min_by_key(|crashes| crashes.is_intermittent)?;
     let text = format!("service {name} keeps crashing: {}", cause(worst.task));
-    let advice = exit_advice(name, worst.task);
-    Some(match worst.is_intermittent && service_tasks.is_long_running() {
-        true => Finding::warning("crash-loop", text, advice),
-        false => Finding::warning("service", text, advice),
-    })
+    let id = match worst.is_intermittent && service_tasks.is_long_running() {
+        true => FindingId::CrashLoop,
+        false => FindingId::Service,
+    };
+    Some(Finding::warning(id, text, exit_advice(name, worst.task)))
 }
 
 /// Whether the task's node reports that a user has paused its container.
@@ -93,7 +93,7 @@ pub fn has_paused_task(state: &ClusterState, service_tasks: &ServiceTasks) -> Op
         format!("resume it on {node}"),
         format!("docker unpause {container}"),
     );
-    Some(Finding::warning("service", text, advice))
+    Some(Finding::warning(FindingId::Service, text, advice))
 }
 
 /// A task is known to run only while its node is ready.
@@ -120,7 +120,7 @@ fn lacks_tasks(
     if is_global && service_tasks.status.desired_tasks == 0 {
         if let Some(reason) = why_no_node(state, service) {
             let text = format!("service {name} has no task for its ports or routes: {reason}");
-            return Some(Finding::error("service", text, node_advice(name)));
+            return Some(Finding::error(FindingId::Service, text, node_advice(name)));
         }
         if let Some(finding) = is_not_restarted(state, service_tasks, slots, now) {
             return Some(finding);
@@ -154,8 +154,8 @@ fn lacks_tasks(
     let text = format!("service {name} runs {running} of {expected} tasks: {reason}");
     let has_failed = |task: &Task| !task.status.err.is_empty() || stays_complete(task);
     Some(match obstacle {
-        Some(task) if running == 0 && has_failed(task) => Finding::error("service", text, advice),
-        _ => Finding::warning("service", text, advice),
+        Some(task) if running == 0 && has_failed(task) => Finding::error(FindingId::Service, text, advice),
+        _ => Finding::warning(FindingId::Service, text, advice),
     })
 }
 
@@ -187,7 +187,7 @@ fn is_not_restarted(
                 node_name(node),
                 cause(task)
             );
-            Finding::warning("service", text, advice(name, Some(task)))
+            Finding::warning(FindingId::Service, text, advice(name, Some(task)))
         })
     })
 }
@@ -198,7 +198,11 @@ pub fn job_is_stuck(state: &ClusterState, name: &str, slots: &[Slot], now: Times
     let task = open.find_map(|slot| slot.obstacle(state, now))?;
     let what = if has_ended(task) { "failed" } else { "waits" };
     let text = format!("job {name} {what}: {}", cause(task));
-    Some(Finding::warning("service", text, advice(name, Some(task))))
+    Some(Finding::warning(
+        FindingId::Service,
+        text,
+        advice(name, Some(task)),
+    ))
 }
 
 /// Says why no node can take a task of a global service or job. Returns `None` if one can.
@@ -228,7 +232,7 @@ pub fn job_has_no_node(state: &ClusterState, service_tasks: &ServiceTasks) -> Op
     }
     let name = &service_tasks.service.spec.name;
     let text = format!("job {name} waits: {}", why_no_node(state, service_tasks.service)?);
-    Some(Finding::warning("service", text, node_advice(name)))
+    Some(Finding::warning(FindingId::Service, text, node_advice(name)))
 }
 
 /// Reports a job that has completed, although it publishes a port or has a route.
@@ -250,7 +254,7 @@ fn job_no_longer_serves(service_tasks: &ServiceTasks) -> Option<Finding> {
             "its logs",
             format!("docker service rm {name}"),
         );
-        Finding::warning("service", text, advice)
+        Finding::warning(FindingId::Service, text, advice)
     })
 }
 
@@ -261,7 +265,7 @@ pub fn job_waits_for_data(state: &ClusterState, service_tasks: &ServiceTasks) ->
         service_tasks.service.spec.name, record.name, record.hostname
     );
     Some(Finding::warning(
-        "service",
+        FindingId::Service,
         text,
         recovery_advice(state, &record.node_id),
     ))
@@ -276,7 +280,7 @@ fn waits_for_duplicate(state: &ClusterState, service_tasks: &ServiceTasks) -> Op
         conflicts.find(|conflict| conflict.error() == task.status.err)
     })?;
     Some(Finding::error(
-        "volume-duplicate",
+        FindingId::VolumeDuplicate,
         conflict.problem(),
         conflict.advice(),
     ))
@@ -312,7 +316,11 @@ fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
         error => error,
     };
     let text = format!("the update of service {name} waits: {reason}");
-    Some(Finding::warning("update", text, advice(name, Some(task))))
+    Some(Finding::warning(
+        FindingId::Update,
+        text,
+        advice(name, Some(task)),
+    ))
 }
 
 fn update_waits_for_engine(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
@@ -326,7 +334,7 @@ fn update_waits_for_engine(state: &ClusterState, service_tasks: &ServiceTasks) -
         service.spec.name
     );
     let advice = Advice::new(format!("get the cause and its fix on {node}"), "sudo skep doctor");
-    Some(Finding::warning("update", text, advice))
+    Some(Finding::warning(FindingId::Update, text, advice))
 }
 
 fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks, slots: &[Slot]) -> Option<Finding> {
@@ -361,7 +369,7 @@ fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks, slots: &[Sl
             format!("docker service rollback --detach {name}"),
         );
     }
-    Some(Finding::warning("update", text, advice))
+    Some(Finding::warning(FindingId::Update, text, advice))
 }
 
 /// Whether a paused update has reached every slot, and its tasks have ended only as intended. As in Swarm, the

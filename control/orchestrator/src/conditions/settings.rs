@@ -3,7 +3,7 @@
 use skep_model::SECOND;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::{Condition, Reporting};
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 
 use super::claims;
 use super::evidence::Evidence;
@@ -19,8 +19,11 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let labels = labels::stored_warnings(state)
         .into_iter()
         .map(|(object, warning)| {
-            let finding =
-                Finding::warning("label", format!("{object}: {warning}"), "fix or remove the label");
+            let finding = Finding::warning(
+                FindingId::Label,
+                format!("{object}: {warning}"),
+                "fix or remove the label",
+            );
             Condition::failing(&object, finding)
         });
     let ignored = claims::taken_names(state)
@@ -46,7 +49,7 @@ fn level_raise_is_near(state: &ClusterState, evidence: &Evidence) -> Option<Find
         "the way back",
         "skep upgrade finish",
     );
-    (left <= LEVEL_NOTICE_SECS).then(|| Finding::warning("feature-level", text, advice))
+    (left <= LEVEL_NOTICE_SECS).then(|| Finding::warning(FindingId::FeatureLevel, text, advice))
 }
 
 /// Only a delivered message shows that the channel works. The leader sends one to each new channel, so the
@@ -58,7 +61,11 @@ pub fn alert_channel(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         let finding = channel.error.as_ref().map(|error| {
             let text = format!("alerts cannot be sent to {}: {error}", channel.server);
             let explanation = "fix the server, or give another address with skep alert on. Then try it";
-            Finding::warning("alerts", text, Advice::new(explanation, "skep alert test"))
+            Finding::warning(
+                FindingId::Alerts,
+                text,
+                Advice::new(explanation, "skep alert test"),
+            )
         });
         let condition = match channel.delivered_at {
             Some(_) => Condition::working(""),

@@ -2,6 +2,7 @@
 //!
 //! A silence applies only to the list of issues. It changes no condition's state, and no planner reads it.
 
+use skep_model::api::finding::FindingId;
 use skep_model::{Silence, Timestamp};
 
 use crate::state::{ClusterState, node_name};
@@ -13,8 +14,8 @@ pub fn active(state: &ClusterState, now: Timestamp) -> impl Iterator<Item = &Sil
     stored.filter(move |silence| silence.is_active(now))
 }
 
-pub fn is_silenced(state: &ClusterState, check: &str, object: &str, now: Timestamp) -> bool {
-    active(state, now).any(|silence| silence.matches(check, object))
+pub fn is_silenced(state: &ClusterState, id: &FindingId, object: &str, now: Timestamp) -> bool {
+    active(state, now).any(|silence| silence.matches(id.as_str(), object))
 }
 
 /// The name of a condition's object. It differs only for a node, whose object is its id.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skep_model::api::finding::FindingId;
 use skep_model::api::status::Count;
 use skep_model::*;
 
@@ -305,7 +306,12 @@ fn a_lost_manager_is_demoted_before_its_removal() {
 fn unreachable_managers_are_minor_while_quorum_has_margin() {
     let is_minor = |count, reachable| {
         let found = find(&managed(count, reachable), &with_reachable(reachable));
-        Some(found.iter().find(|fault| fault.matches("managers", ""))?.is_minor)
+        Some(
+            found
+                .iter()
+                .find(|fault| fault.matches(&FindingId::Managers, ""))?
+                .is_minor,
+        )
     };
     assert_eq!(is_minor(5, 4), Some(true));
     assert_eq!((is_minor(5, 3), is_minor(3, 2)), (Some(false), Some(false)));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::*;
 
 use super::evidence::Evidence;
@@ -76,7 +76,7 @@ fn object_name(record: &VolumeRecord) -> String {
 fn blocked_finding(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: Timestamp) -> Finding {
     let text = candidates::problem(group.state, record, reason);
     Finding::error(
-        "volume-data",
+        FindingId::VolumeData,
         text,
         candidates::advice(group, record, reason, Some(now)),
     )
@@ -94,7 +94,7 @@ fn restored_finding(state: &ClusterState, record: &VolumeRecord, now: Timestamp)
     );
     let command = candidates::choose_node_command(state, record, &record.node_id);
     let advice = Advice::new("check the data, then confirm it", command);
-    Some(Finding::warning("volume-restored", text, advice))
+    Some(Finding::warning(FindingId::VolumeRestored, text, advice))
 }
 
 /// Reports a volume in use that lacks the earlier data of its slot or of a removed service.
@@ -122,7 +122,7 @@ fn fresh_finding(state: &ClusterState, record: &VolumeRecord) -> Option<Finding>
             candidates::choose_node_command(state, record, node_id),
         );
     }
-    Some(Finding::warning("volume-fresh", text, advice))
+    Some(Finding::warning(FindingId::VolumeFresh, text, advice))
 }
 
 /// Reports the services with one replica that mount a name on another node than its oldest writer does.
@@ -197,7 +197,7 @@ fn split_findings(state: &ClusterState, name: &str, users: &[(&Task, bool)]) -> 
         };
         Some((
             object_name(object),
-            Finding::warning("volume-split", text, advice),
+            Finding::warning(FindingId::VolumeSplit, text, advice),
         ))
     };
     others.filter_map(finding).collect()

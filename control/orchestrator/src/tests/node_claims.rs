@@ -71,7 +71,7 @@ fn hostnames(world: &World) -> [String; 2] {
 /// Returns the objects of the findings with this id.
 fn reported(world: &World, id: &str) -> Vec<String> {
     let all = issues(&evaluate(&world.state, &Evidence::default())).into_iter();
-    let found = all.filter(|issue| issue.finding.id == id);
+    let found = all.filter(|issue| issue.finding.id.as_str() == id);
     found.map(|issue| issue.object).collect()
 }
 

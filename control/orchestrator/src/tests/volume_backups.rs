@@ -136,7 +136,7 @@ pub fn faults(world: &World) -> Vec<String> {
     let all = issues(&evaluate(&world.state, &evidence))
         .into_iter()
         .map(|fault| fault.finding);
-    all.filter(|finding| finding.id.starts_with("volume-"))
+    all.filter(|finding| finding.id.as_str().starts_with("volume-"))
         .map(|finding| finding.text)
         .collect()
 }

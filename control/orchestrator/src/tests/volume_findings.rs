@@ -47,7 +47,7 @@ fn findings(world: &World) -> String {
     let all = issues(&evaluate(&world.state, &evidence))
         .into_iter()
         .map(|issue| issue.finding);
-    let of_volumes = all.filter(|finding| finding.id.starts_with("volume-"));
+    let of_volumes = all.filter(|finding| finding.id.as_str().starts_with("volume-"));
     Vec::from_iter(of_volumes.map(|finding| finding.to_line())).join("\n")
 }
 

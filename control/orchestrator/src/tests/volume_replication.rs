@@ -96,7 +96,7 @@ fn faults(world: &World) -> String {
     };
     let found = issues(&evaluate(&world.state, &evidence))
         .into_iter()
-        .filter(|fault| fault.finding.id.starts_with("volume-"));
+        .filter(|fault| fault.finding.id.as_str().starts_with("volume-"));
     found.map(|fault| format!("{:?}\n", fault.finding)).collect()
 }
 

@@ -86,7 +86,7 @@ views! {
 
     struct Finding(finding: finding::Finding) {
         /// The name of the check, such as `node-down`.
-        id: String,
+        id: String = finding.id.to_string(),
         /// The object, as `skep silence add` takes it. Empty for the swarm or this node.
         object: String,
         severity: Severity = finding.severity.into(),

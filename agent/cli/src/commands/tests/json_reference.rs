@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use schemars::r#gen::SchemaGenerator;
 use serde_json::{Map, Value, json};
 use skep_client::output::Document;
+use skep_model::api::finding::FindingId;
 
 use super::{all_commands, assert_golden, escape};
 use crate::commands::experimental::{self, MARK};
@@ -110,6 +111,8 @@ fn schema() -> Value {
         }
     }
     definitions["Time"]["format"] = json!("date-time");
+    // The ids are no `enum`, because a node of a later version may report others.
+    definitions["Finding"]["properties"]["id"]["examples"] = json!(FindingId::ALL);
     json!({
         "$schema": generator.settings().meta_schema,
         "description": "Each property describes the output of one command.",

@@ -86,7 +86,7 @@ fn alert((key, issue): &(String, TrackedIssue), state: State) -> Alert {
     Alert {
         id: format!("{key}/{}", issue.since),
         state,
-        check: finding.id.clone(),
+        check: finding.id.to_string(),
         object: finding.object.clone(),
         severity: finding.severity,
         text: finding.text.clone(),
@@ -117,7 +117,7 @@ fn escape_mentions(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::api::finding::Finding;
+    use skep_model::api::finding::{Finding, FindingId};
     use skep_orchestrator::conditions::HealthIssue;
 
     use super::*;
@@ -129,7 +129,7 @@ mod tests {
             let text = format!("service s{number}: <!channel>");
             HealthIssue::new(
                 &format!("s{number:02}"),
-                Finding::error("service", text, "fix it"),
+                Finding::error(FindingId::Service, text, "fix it"),
             )
         };
         memory.observe((0..count).map(issue).collect(), 0, 0);

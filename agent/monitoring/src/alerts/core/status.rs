@@ -47,7 +47,7 @@ fn has_text(issue: &TrackedIssue) -> bool {
 
 fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
     AlertRow {
-        check: finding.id.clone(),
+        check: finding.id.to_string(),
         object: finding.object.clone(),
         severity: finding.severity,
         text: finding.text.clone(),

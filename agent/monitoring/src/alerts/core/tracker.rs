@@ -61,7 +61,7 @@ pub struct DueAlerts {
 
 /// Identifies an issue across polls.
 pub fn key(issue: &HealthIssue) -> String {
-    key_of(&issue.finding.id, &issue.object)
+    key_of(issue.finding.id.as_str(), &issue.object)
 }
 
 fn key_of(check: &str, object: &str) -> String {

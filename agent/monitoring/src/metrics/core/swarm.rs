@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_host::core::prometheus::{Label, TextEncoder};
 use skep_manager::LogStats;
+use skep_model::api::finding::FindingId;
 use skep_model::{
     Availability, Node, NodeState, STACK_LABEL, Service, ServiceId, ServiceMode, StringEnum, TaskId,
     TaskState,
@@ -33,7 +34,7 @@ pub struct ManagerMetrics {
 
 impl ManagerMetrics {
     /// Whether `object` has a finding with this id.
-    fn has_issue(&self, id: &str, object: &str) -> bool {
+    fn has_issue(&self, id: &FindingId, object: &str) -> bool {
         self.issues.iter().any(|issue| issue.matches(id, object))
     }
 }
@@ -110,7 +111,7 @@ fn health_issues(text: &mut TextEncoder, issues: &[HealthIssue], nodes: &BTreeMa
     );
     let series = issues.iter().map(|issue| {
         let object = nodes.get(issue.object.as_str()).unwrap_or(&issue.object);
-        (&issue.finding.id, object, issue.finding.severity.as_str())
+        (issue.finding.id.as_str(), object, issue.finding.severity.as_str())
     });
     for (id, object, severity) in series.collect::<BTreeSet<_>>() {
         family.add(&[("check", id), ("object", object), ("severity", severity)], 1);
@@ -201,13 +202,13 @@ fn updates_and_schedules(text: &mut TextEncoder, services: &[ServiceTasks], fact
     let help = "1: the last update did not succeed. It is paused, or was rolled back automatically.";
     let mut failed = text.gauge("skep_service_update_failed", help);
     for ServiceTasks { service, .. } in services {
-        let is_failed = facts.has_issue("update", &service.spec.name);
+        let is_failed = facts.has_issue(&FindingId::Update, &service.spec.name);
         failed.add(&labels(service)[..2], u8::from(is_failed));
     }
     let help = "1: the last run of the service's schedule failed or was missed.";
     let mut failed = text.gauge("skep_service_run_failed", help);
     for ServiceTasks { service, .. } in services.iter().filter(|entry| entry.service.cron.is_some()) {
-        let is_failed = facts.has_issue("cron", &service.spec.name);
+        let is_failed = facts.has_issue(&FindingId::Cron, &service.spec.name);
         failed.add(&labels(service)[..2], u8::from(is_failed));
     }
 }

@@ -15,6 +15,7 @@ use skep_ebpf_loader::{GwbridgeEntry, UplinkEntry};
 use skep_host::core::dockerd::Settings;
 use skep_model::GWBRIDGE;
 use skep_model::api::advice::Advice;
+use skep_model::api::finding::FindingId;
 
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::problems::Problem;
@@ -133,7 +134,7 @@ pub fn missing_aliases(
         _ => return None,
     };
     Some(Problem::warning(
-        "network-problem",
+        FindingId::NetworkProblem,
         format!(
             "{GWBRIDGE} {cause}: firewall rules that name it or its subnet miss some containers, these do not reach this host at their gateway, and IPv6 clients do not reach their ports"
         ),

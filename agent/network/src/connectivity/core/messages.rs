@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use skep_failover::DEFAULT_PORT as PROBE_PORT;
 use skep_model::api::advice::Advice;
-use skep_model::api::finding::Finding;
+use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{Assignments, PeerAssignment, parse_ip};
 
 use crate::core::constants::VXLAN_PORT;
@@ -134,9 +134,9 @@ impl FaultFormatter<'_> {
         let (id, text, remedy) = match kind {
             TrafficKind::Probes | TrafficKind::Overlay => (
                 if kind == TrafficKind::Probes {
-                    "peer-probes"
+                    FindingId::PeerProbes
                 } else {
-                    "peer-vxlan"
+                    FindingId::PeerVxlan
                 },
                 format!(
                     "{receivers} {} not receive UDP {port} from {senders}",
@@ -145,7 +145,7 @@ impl FaultFormatter<'_> {
                 self.open_port_advice(&port.to_string(), "udp", from, to, &self.nat_hint(from, to)),
             ),
             TrafficKind::Large => (
-                "peer-mtu",
+                FindingId::PeerMtu,
                 format!(
                     "full-size packets from {senders} do not arrive on {receivers}, small ones do: the network between them has a smaller MTU than the hosts' interfaces"
                 ),
@@ -155,7 +155,7 @@ impl FaultFormatter<'_> {
                 ),
             ),
             TrafficKind::Tunnel => (
-                "peer-wireguard",
+                FindingId::PeerWireguard,
                 format!(
                     "packets of encrypted networks (UDP 7947 and 7948) do not pass between {senders} and {receivers}"
                 ),
@@ -180,7 +180,7 @@ impl FaultFormatter<'_> {
         let (id, text, remedy) = match fault {
             ConnectivityFault::Path { .. } => return None,
             ConnectivityFault::Nat { node, address } => (
-                "peer-nat",
+                FindingId::PeerNat,
                 format!(
                     "packets of {} come to {} from {address}: something between them translates addresses (NAT)",
                     self.name(*node),
@@ -192,7 +192,7 @@ impl FaultFormatter<'_> {
                 )),
             ),
             ConnectivityFault::DuplicateNode { node, address } => (
-                "peer-duplicate",
+                FindingId::PeerDuplicate,
                 format!(
                     "two hosts take themselves for {}: one of them is at {address}",
                     self.name(*node)
@@ -206,7 +206,7 @@ impl FaultFormatter<'_> {
             ConnectivityFault::Manager { node, address, error } => {
                 let port = address.rsplit_once(':').map_or("2377", |(_, port)| port);
                 (
-                    "peer-manager",
+                    FindingId::PeerManager,
                     format!(
                         "{} does not reach the manager {} on TCP {port}: {error}",
                         self.name(self.self_index),
@@ -276,7 +276,7 @@ impl FaultFormatter<'_> {
         let explanation = "accept the risk with skep swarm encrypt-all off --allow-public. Or open UDP 7947 \
                            and 7948 between the hosts, and turn encryption on from a manager";
         let advice = Advice::new(explanation, "skep swarm encrypt-all on");
-        Some(Finding::warning("unencrypted", text, advice))
+        Some(Finding::warning(FindingId::Unencrypted, text, advice))
     }
 
     fn peer(&self, node: u32) -> Option<&PeerAssignment> {

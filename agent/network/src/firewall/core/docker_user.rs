@@ -19,6 +19,7 @@ use skep_ebpf_loader::{
 use skep_host::core::iptables::{ListedChain, ListedRule};
 use skep_model::GWBRIDGE;
 use skep_model::api::advice::Advice;
+use skep_model::api::finding::FindingId;
 
 use crate::bridges::core::gwbridge::first_alias;
 use crate::core::constants::MESH_ADDRESS;
@@ -128,7 +129,7 @@ pub fn restrict_ports(tables: &mut Tables, rules: DockerUser) -> Vec<Problem> {
     }
     let warnings = group_by_cause(closed).map(|(ports, protocol)| {
         Problem::warning(
-            "docker-user",
+            FindingId::DockerUser,
             format!("port {ports}/{protocol} refuses IPv6 clients, because the routing mesh cannot apply this host's IPv6 rules in DOCKER-USER"),
             Advice::new(
                 "say who may connect, in the label skep.ingress.allow of the port's service. Find it",

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use skep_ebpf_loader::FlowReport;
 use skep_model::api::advice::Advice;
+use skep_model::api::finding::FindingId;
 
 use crate::core::problems::Problem;
 
@@ -55,7 +56,7 @@ impl FlowPressure {
             return None;
         };
         Some(Problem::warning(
-            "flow-table",
+            FindingId::FlowTable,
             text,
             Advice::new(REMEDY, "skep flows"),
         ))

@@ -3,6 +3,7 @@
 
 use skep_ebpf_loader::Tables;
 use skep_model::api::advice::Advice;
+use skep_model::api::finding::FindingId;
 
 use crate::bridges::core::gwbridge::Bridges;
 use crate::core::constants::RESOLVER;
@@ -120,7 +121,7 @@ impl Restrictions<'_> {
         let closed = closed.map(|record| (record.host_port, protocol_name(record.port().protocol)));
         let warnings = group_by_cause(closed).map(|(ports, protocol)| {
             Problem::warning(
-                "docker-user",
+                FindingId::DockerUser,
                 format!("host port {ports}/{protocol} refuses IPv6 clients, because this host's IPv6 rules in DOCKER-USER cannot be applied to it"),
                 Advice::new(
                     "move the rules to INPUT, and then restart Skep. A service's label skep.ingress.allow also opens its port, but the rules then do not apply. List them",

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::api::advice::Advice;
+use skep_model::api::finding::FindingId;
 use skep_model::ingress_ipv6::LABEL;
 use skep_model::{Assignments, PublishedServiceAssignment, TaskAssignment, v4};
 
@@ -78,5 +79,5 @@ pub fn ipv6_refused_warning(service: &str, cause: &str) -> Problem {
         "make it listen on [::], or turn IPv6 off for it on a manager",
         command,
     );
-    Problem::warning("ipv4-only", text, advice).of_service(service)
+    Problem::warning(FindingId::Ipv4Only, text, advice).of_service(service)
 }

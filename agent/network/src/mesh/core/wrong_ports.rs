@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use skep_ebpf_loader::Protocol;
 use skep_model::api::advice::Advice;
+use skep_model::api::finding::FindingId;
 use skep_model::{PublishedServiceAssignment, TaskAssignment};
 
 use crate::core::ports::{Port, protocol_name, ranges};
@@ -72,7 +73,7 @@ fn problem(
         format!("docker service inspect --pretty {name}"),
     );
     let text = format!("service {name} refuses its clients: {cause}");
-    Problem::warning("wrong-port", text, advice).of_service(name)
+    Problem::warning(FindingId::WrongPort, text, advice).of_service(name)
 }
 
 /// Formats ports as ranges, such as `5000-5099/udp`.

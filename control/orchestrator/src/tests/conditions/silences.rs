@@ -56,6 +56,8 @@ fn a_node_reports_each_finding_with_its_id() {
     assert_eq!(swarm.assessed(), "clock n1, backup n1");
     swarm.report("n1", &[["unknown", ""], ["a\"b", ""]]);
     assert_eq!(swarm.assessed(), "node n1, node n1");
+    swarm.report("n1", &[["gpu-lost", ""]]);
+    assert_eq!(swarm.assessed(), "gpu-lost n1", "an id of a later version");
     swarm.report("n1", &[]);
     assert_eq!(swarm.assessed(), "");
 }

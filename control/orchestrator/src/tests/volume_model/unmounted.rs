@@ -90,7 +90,7 @@ impl Model {
             ..Evidence::default()
         };
         let all = issues(&evaluate(&self.world.state, &evidence)).into_iter();
-        let fresh = all.filter(|issue| issue.finding.id == "volume-fresh");
+        let fresh = all.filter(|issue| issue.finding.id.as_str() == "volume-fresh");
         fresh.map(|issue| issue.finding.text).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of when alerts are sent, with a clock that the tests set.
 
 use proptest::prelude::*;
-use skep_model::api::finding::Severity;
+use skep_model::api::finding::{FindingId, Severity};
 
 use super::*;
 
@@ -9,7 +9,7 @@ const ALERT_DELAY_S: i64 = 120;
 
 fn health_issue(object: &str) -> HealthIssue {
     let text = format!("service {object} lacks tasks");
-    HealthIssue::new(object, Finding::warning("service", text, "fix it"))
+    HealthIssue::new(object, Finding::warning(FindingId::Service, text, "fix it"))
 }
 
 /// A leader, and a webhook server that accepts every message.
