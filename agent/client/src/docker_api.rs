@@ -79,6 +79,8 @@ pub struct TaskStatus {
     #[serde(with = "by_name")]
     pub state: TaskState,
     pub err: String,
+    /// See [`skep_model::ErrorReason::StillUnhealthy`].
+    pub skep_still_unhealthy: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

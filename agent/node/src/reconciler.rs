@@ -37,6 +37,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use crate::core::engine_outage::{EXIT_CHECK_INTERVAL, stopped_with_docker};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 use crate::core::stale_files::stale_tasks;
+use crate::core::task_error::TaskError;
 use crate::image_fetcher::ImageFetcher;
 
 mod call_limiter;
@@ -340,11 +341,22 @@ impl Reconciler {
             Outcome::Drained => {
                 self.observed.drained.insert(task_id);
             }
-            Outcome::Ended { state, message, err } => {
+            Outcome::Ended {
+                state,
+                message,
+                reason,
+                err,
+            } => {
                 let current = self.observed.statuses.get(&task_id).map(|s| s.state);
                 if current.unwrap_or_default() < state {
                     let container = self.observed.containers.values().find(|c| c.task_id == task_id);
-                    let status = status(state, message, err, container, unix_nanos());
+                    let status = status(
+                        state,
+                        message,
+                        TaskError::new(reason, err),
+                        container,
+                        unix_nanos(),
+                    );
                     tracing::info!(task = %task_id, state = %message, err = %status.err, "task ended");
                     self.observed.statuses.insert(task_id, status);
                     self.publish();
@@ -373,6 +385,7 @@ impl Reconciler {
         let status = status.filter(|s| s.state < TaskState::Running && s.err != reason);
         let Some(status) = status else { return };
         status.err = reason.to_string();
+        status.reason.clear();
         status.timestamp = unix_nanos();
         self.publish();
     }

@@ -9,7 +9,7 @@ use skep_model::api::advice::Advice;
 use skep_model::*;
 
 use super::state::*;
-use crate::out_of_memory::{OUT_OF_MEMORY, memory_advice};
+use crate::out_of_memory::memory_advice;
 use crate::scheduler::explain::{NodeExplanation, Reason, explain_nodes};
 use crate::swarm_summary::ServiceTasks;
 use crate::{conditions, constraint};
@@ -235,12 +235,7 @@ fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> 
             "",
         ),
         _ => {
-            let code = task
-                .status
-                .container
-                .as_ref()
-                .and_then(|container| container.exit_code);
-            let (meaning, advice) = diagnose(err, code, &task.service.name);
+            let (meaning, advice) = diagnose(&task.status, &task.service.name);
             let advice = if advice.is_empty() { logs } else { advice };
             explanation(
                 format!("{title} failed on {host}: {err}{meaning}{suffix}"),
@@ -251,13 +246,17 @@ fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> 
 }
 
 /// Returns the usual cause of a task's error, and advice.
-fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Advice) {
-    let mentions = |needle: &str| err.to_ascii_lowercase().contains(needle);
+fn diagnose(status: &TaskStatus, service: &str) -> (&'static str, Advice) {
+    let code = status
+        .container
+        .as_ref()
+        .and_then(|container| container.exit_code);
+    let mentions = |needle: &str| status.err.to_ascii_lowercase().contains(needle);
     // The user must fill in a value, so this is no command that can be pasted.
     let update = |option: &str| Advice::from(format!("docker service update {option} {service}"));
     match code {
         // This case comes first, because the error includes the check's output, which may say anything.
-        _ if mentions("unhealthy") => (" (its health check failed)", Advice::default()),
+        _ if status.reason == ErrorReason::Unhealthy => (" (its health check failed)", Advice::default()),
         _ if mentions(crate::local_image::FETCH_FAILED) => (
             " (if no node has the image any more, build it again on a manager)",
             Advice::run(format!("docker service update --force {service}")),
@@ -275,7 +274,7 @@ fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, Advic
             " (the labels, resources or role of the node have changed)",
             update("--constraint-rm CONSTRAINT"),
         ),
-        _ if mentions(OUT_OF_MEMORY) => ("", memory_advice(service)),
+        _ if status.reason == ErrorReason::OutOfMemory => ("", memory_advice(service)),
         Some(137) => (
             " (it was killed: by a user, or by the kernel because its node had no memory left)",
             Advice::new("see what the node's tasks use", "skep stats"),

@@ -5,9 +5,9 @@ use skep_model::api::advice::Advice;
 
 /// The exit code of a process that got SIGKILL.
 const KILLED: i64 = 137;
-/// Marks such an error. It says "probably", because a `kill -9` on the host looks the same. The Engine's flag
+/// The error says "probably", because a `kill -9` on the host looks the same. The Engine's flag
 /// `OOMKilled` cannot tell them apart: it may be set only after the exit was reported, or never.
-pub const OUT_OF_MEMORY: &str = "killed, probably at its memory limit";
+const OUT_OF_MEMORY: &str = "killed, probably at its memory limit";
 
 /// Explains an exit that the Engine has not caused. Returns `None` unless the memory limit may be the cause.
 pub fn cause(spec: &TaskSpec, exit_code: i64) -> Option<String> {

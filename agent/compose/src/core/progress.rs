@@ -8,7 +8,6 @@ use skep_model::{
     NodeId, RestartCondition, ServiceMode, ServiceSpec, StringEnum, TaskId, TaskState, UpdateState,
 };
 use skep_orchestrator::cron::SCHEDULE_LABEL;
-use skep_orchestrator::health_check_errors::STILL_UNHEALTHY;
 use skep_orchestrator::state::is_job;
 use skep_orchestrator::update_settings::DEADLINE_LABEL;
 
@@ -146,9 +145,8 @@ impl Progress {
     /// Returns a failure if no task runs, and a new task has been unhealthy for long. It may still be starting, so
     /// the failure should end the deployment only if a rollback follows. A service's own deadline takes precedence.
     pub fn outage(&mut self, service: &Service, tasks: &[&Task], now: Duration) -> Option<Failure> {
-        let is_unhealthy = |task: &&&Task| {
-            task.is_up_to_date && is_active(task) && task.status.err.starts_with(STILL_UNHEALTHY)
-        };
+        let is_unhealthy =
+            |task: &&&Task| task.is_up_to_date && is_active(task) && task.status.skep_still_unhealthy;
         let unhealthy = tasks.iter().find(is_unhealthy);
         let is_down = tasks.iter().all(|task| task.status.state != TaskState::Running);
         let applies = is_down && unhealthy.is_some() && !service.spec.labels.contains_key(DEADLINE_LABEL);

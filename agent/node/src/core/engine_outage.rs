@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use skep_docker::core::container::{Container, Phase};
 use skep_model::desired_state::DesiredState;
-use skep_model::{RestartCondition, TaskAssignment, TaskId, TaskState, TaskStatus, Timestamp};
+use skep_model::{ErrorReason, RestartCondition, TaskAssignment, TaskId, TaskState, TaskStatus, Timestamp};
 use skep_orchestrator::lifecycle;
 
 use super::plan::{Observed, PROCESS_ENDED, status};
+use super::task_error::TaskError;
 
 /// How long the Engine may take to restart. If it is down for longer, the node gets no new tasks.
 pub const RESTART_GRACE: Duration = Duration::from_secs(15);
@@ -107,7 +108,8 @@ fn next_status(
         return None;
     }
     let is_job = task.desired_state == TaskState::Complete;
-    let ended = |state| status(state, "started", PROCESS_ENDED.to_string(), container, wall);
+    let error = || TaskError::new(ErrorReason::ProcessEnded, PROCESS_ENDED);
+    let ended = |state| status(state, "started", error(), container, wall);
     let wait = if needs_exit_code(task) {
         REPLACE_AFTER
     } else {

@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_docker::core::container::{Container, Health, Phase};
 use skep_model::desired_state::DesiredState;
 use skep_model::{
-    ContainerStatus, MountKind, NetworkId, NodeId, OpenEnum, PublishMode, TaskAssignment, TaskId, TaskState,
-    TaskStatus, Timestamp, address_ports, gateway,
+    ContainerStatus, ErrorReason, MountKind, NetworkId, NodeId, OpenEnum, PublishMode, TaskAssignment,
+    TaskId, TaskState, TaskStatus, Timestamp, address_ports, gateway,
 };
 use skep_orchestrator::health_check_errors::STILL_UNHEALTHY;
 use skep_orchestrator::lifecycle;
 use skep_orchestrator::network::dynamic_ports::fill_dynamic;
 use skep_orchestrator::volume_data::predecessors::{self, Neighbors};
 
-use super::task_error::{Exit, with_health_output};
+use super::task_error::{Exit, TaskError, with_health_output};
 
 /// Milliseconds on a monotonic clock.
 pub type Millis = u64;
@@ -342,14 +342,26 @@ struct StatusReporter<'a> {
 }
 
 impl StatusReporter<'_> {
-    fn report(&mut self, state: TaskState, message: &str, err: String, container: Option<&Container>) {
+    fn report(
+        &mut self,
+        state: TaskState,
+        message: &str,
+        err: impl Into<TaskError>,
+        container: Option<&Container>,
+    ) {
         if self.state < state {
             self.push(state, message, err, container);
         }
     }
 
     /// Like [`Self::report`], but `state` may be the task's current state.
-    fn push(&mut self, state: TaskState, message: &str, err: String, container: Option<&Container>) {
+    fn push(
+        &mut self,
+        state: TaskState,
+        message: &str,
+        err: impl Into<TaskError>,
+        container: Option<&Container>,
+    ) {
         self.state = state.into();
         let mut status = status(state, message, err, container, self.wall);
         let dynamic = container.map_or(&[][..], |container| &container.dynamic_ports);
@@ -377,15 +389,17 @@ impl StatusReporter<'_> {
 pub fn status(
     state: TaskState,
     message: &str,
-    err: String,
+    err: impl Into<TaskError>,
     container: Option<&Container>,
     wall: Timestamp,
 ) -> TaskStatus {
+    let TaskError { reason, text } = err.into();
     TaskStatus {
         state: state.into(),
         timestamp: wall,
         message: message.to_string(),
-        err,
+        err: text,
+        reason: reason.into(),
         container: container.map(container_status),
         is_data_non_local: container.is_some_and(|container| container.is_data_non_local),
         resolves_early: state == TaskState::Starting
@@ -473,7 +487,7 @@ fn plan_start(
                 was_unhealthy: observed
                     .statuses
                     .get(&task_id)
-                    .is_some_and(|s| s.unhealthy && s.err != PROCESS_ENDED),
+                    .is_some_and(|s| s.unhealthy && s.reason != ErrorReason::ProcessEnded),
             };
             match exit.error(reporter.task, container) {
                 Some(err) => reporter.report(TaskState::Failed, "started", err, Some(container)),
@@ -503,6 +517,7 @@ fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, 
         Health::Unhealthy if !running && lifecycle::may_start_slowly(&reporter.task.service.labels) => {
             let err = with_health_output(STILL_UNHEALTHY, container);
             if observed.statuses.get(&task_id).is_none_or(|s| s.err != err) {
+                let err = TaskError::new(ErrorReason::StillUnhealthy, err);
                 reporter.push(TaskState::Starting, "starting", err, Some(container));
             }
         }
@@ -512,7 +527,7 @@ fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, 
                 let mut status = status(
                     TaskState::Running,
                     "started",
-                    message,
+                    TaskError::new(ErrorReason::Unhealthy, message),
                     Some(container),
                     reporter.wall,
                 );

@@ -2,9 +2,30 @@
 //! "non-zero exit". The errors begin as in Swarm.
 
 use skep_docker::core::container::{Container, Health};
-use skep_model::TaskAssignment;
+use skep_model::{ErrorReason, TaskAssignment};
 use skep_orchestrator::health_check_errors::UNHEALTHY;
 use skep_orchestrator::{lifecycle, out_of_memory};
+
+/// The error in a task's status. An empty text means that there is none.
+pub struct TaskError {
+    pub reason: ErrorReason,
+    pub text: String,
+}
+
+impl TaskError {
+    pub fn new(reason: ErrorReason, text: impl Into<String>) -> TaskError {
+        TaskError {
+            reason,
+            text: text.into(),
+        }
+    }
+}
+
+impl From<String> for TaskError {
+    fn from(text: String) -> TaskError {
+        TaskError::new(ErrorReason::Other, text)
+    }
+}
 
 /// The exit of a task's container, as the node observed it.
 pub struct Exit {
@@ -19,25 +40,26 @@ pub struct Exit {
 
 impl Exit {
     /// Returns the task's error, or `None` if the task is complete.
-    pub fn error(&self, task: &TaskAssignment, container: &Container) -> Option<String> {
+    pub fn error(&self, task: &TaskAssignment, container: &Container) -> Option<TaskError> {
         let labels = &task.service.labels;
         let was_starting = !self.has_run && lifecycle::may_start_slowly(labels);
         let is_unhealthy = self.was_unhealthy || container.health == Health::Unhealthy && !was_starting;
         let unhealthy = || with_health_output(UNHEALTHY, container);
-        match self.code {
-            0 if is_unhealthy => Some(unhealthy()),
-            0 if self.is_interrupted && lifecycle::may_complete(labels) => {
-                Some("task: stopped by Docker or by the host".to_string())
-            }
-            0 => None,
-            code if is_unhealthy => Some(format!("task: non-zero exit ({code}): {}", unhealthy())),
-            code => Some(
-                match out_of_memory::cause(&task.spec, code).filter(|_| !self.is_interrupted) {
-                    Some(cause) => format!("task: non-zero exit ({code}): {cause}"),
-                    None => format!("task: non-zero exit ({code})"),
-                },
+        let exit = format!("task: non-zero exit ({})", self.code);
+        let (reason, text) = match self.code {
+            0 if is_unhealthy => (ErrorReason::Unhealthy, unhealthy()),
+            0 if self.is_interrupted && lifecycle::may_complete(labels) => (
+                ErrorReason::Other,
+                "task: stopped by Docker or by the host".to_string(),
             ),
-        }
+            0 => return None,
+            _ if is_unhealthy => (ErrorReason::Unhealthy, format!("{exit}: {}", unhealthy())),
+            code => match out_of_memory::cause(&task.spec, code).filter(|_| !self.is_interrupted) {
+                Some(cause) => (ErrorReason::OutOfMemory, format!("{exit}: {cause}")),
+                None => (ErrorReason::Other, exit),
+            },
+        };
+        Some(TaskError { reason, text })
     }
 }
 

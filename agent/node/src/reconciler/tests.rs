@@ -223,6 +223,7 @@ async fn task_fails_with_reason_when_network_is_gone() {
     node.assign("lost", Assigned, Some(Fault::NetworkIsGone));
     let status = node.reaches("lost", Failed, SHORT_TIMEOUT).await;
     assert_eq!(status.err, "starting container failed: network n1 not found");
+    assert_eq!(status.reason(), skep_model::ErrorReason::StartFailed);
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use skep_docker::task_files::TaskFiles;
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
 use skep_model::docker_socket::Sockets;
-use skep_model::{NetworkId, TaskAssignment, TaskId, TaskState, predefined_name};
+use skep_model::{ErrorReason, NetworkId, TaskAssignment, TaskId, TaskState, predefined_name};
 use skep_network::Network;
 use skep_volume::identity::prepare::Preparer;
 use tokio::sync::Mutex;
@@ -51,6 +51,7 @@ pub enum Outcome {
     Ended {
         state: TaskState,
         message: &'static str,
+        reason: ErrorReason,
         err: String,
     },
     /// The task is listening, or the wait for its port has timed out.
@@ -153,6 +154,7 @@ fn rejected(err: String) -> Outcome {
     Outcome::Ended {
         state: TaskState::Rejected,
         message: "preparing",
+        reason: ErrorReason::Other,
         err,
     }
 }

@@ -193,9 +193,30 @@ pub struct TaskStatus {
     /// STARTING.
     #[prost(int64, tag = "15")]
     pub start_period: Nanos,
+    /// The kind of `err`. Decisions depend on this field, so that a later version may reword the text.
+    #[prost(message, required, tag = "16")]
+    pub reason: OpenEnum<ErrorReason>,
 }
 
-enum_accessors!(TaskStatus { state / set_state: TaskState });
+enum_accessors!(TaskStatus { state / set_state: TaskState, reason / set_reason: ErrorReason });
+
+/// The kind of a task's error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum ErrorReason {
+    /// There is no error, or no decision depends on its kind.
+    Other = 0,
+    /// The container's process has never run.
+    StartFailed = 1,
+    /// The process was killed, probably at its memory limit.
+    OutOfMemory = 2,
+    /// The task is stopped, because its health check has failed.
+    Unhealthy = 3,
+    /// The task may start slowly, and has failed its health check so far.
+    StillUnhealthy = 4,
+    /// The process has ended while the Docker Engine did not respond.
+    ProcessEnded = 5,
+}
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ContainerStatus {

@@ -7,7 +7,7 @@ use skep_model::*;
 
 use crate::crash_loop::{self, is_finished_worker, stays_complete};
 use crate::health_check_errors::without_output;
-use crate::out_of_memory::{OUT_OF_MEMORY, memory_advice};
+use crate::out_of_memory::memory_advice;
 use crate::state::{ClusterState, SlotKey, has_ended, is_assigned, is_completed, should_run, slot_key_of};
 use crate::swarm_summary::ServiceTasks;
 use crate::volume_data::records::placement::DataPlacement;
@@ -17,8 +17,6 @@ pub const START_PERIOD: Nanos = 5 * 60 * SECOND;
 /// A slot has stopped crashing when its task has run for this long, and for twice the longest time between
 /// its last crashes.
 const MIN_STABLE_PERIOD: Nanos = 30 * SECOND;
-/// The start of the error of a task whose process has never run, as in Swarm.
-const START_FAILED: &str = "starting container failed";
 
 pub struct Slot<'a> {
     /// Oldest first.
@@ -178,7 +176,7 @@ pub fn advice(service: &str, task: Option<&Task>) -> Advice {
             format!("docker service update --detach --restart-condition any {service}"),
         );
     }
-    let started = task.filter(|task| !task.status.err.starts_with(START_FAILED));
+    let started = task.filter(|task| task.status.reason != ErrorReason::StartFailed);
     match started.filter(|task| matches!(task.status.state(), TaskState::Failed | TaskState::Complete)) {
         Some(task) => exit_advice(service, task),
         None => Advice::run(format!("docker service ps --no-trunc {service}")),
@@ -187,9 +185,9 @@ pub fn advice(service: &str, task: Option<&Task>) -> Advice {
 
 /// The log does not explain a task that the kernel has killed.
 pub fn exit_advice(service: &str, task: &Task) -> Advice {
-    match task.status.err.contains(OUT_OF_MEMORY) {
-        true => memory_advice(service),
-        false => log_advice(service),
+    match task.status.reason() {
+        ErrorReason::OutOfMemory => memory_advice(service),
+        _ => log_advice(service),
     }
 }
 

@@ -25,7 +25,7 @@ fn task(number: u64, state: TaskState) -> Task {
         desired_state: TaskState::Running,
         status: TaskStatus {
             state,
-            err: String::new(),
+            ..TaskStatus::default()
         },
         is_up_to_date: true,
         ..Task::default()
@@ -129,7 +129,8 @@ fn an_unhealthy_version_may_keep_a_service_down_for_a_minute() {
     };
     let starting = task(2, TaskState::Starting);
     let mut unhealthy = starting.clone();
-    unhealthy.status.err = "still unhealthy: refused".to_string();
+    let status = json!({"State": "starting", "SkepStillUnhealthy": true});
+    unhealthy.status = serde_json::from_value(status).unwrap();
     let failed_at = |web: Value, others: &[&Task]| {
         let web = service(web);
         let mut progress = Progress::new(None, &[], true, TIMEOUT);

@@ -459,12 +459,18 @@ fn a_slow_task_is_stopped_only_after_it_was_healthy() {
     }
     slow.desired_state = TaskState::Running.into();
     let set = desired(vec![slow]);
-    for (health, state, err) in [
-        (Health::Unhealthy, TaskState::Starting, "still unhealthy: refused"),
-        (Health::Healthy, TaskState::Running, ""),
+    for (health, state, reason, err) in [
+        (
+            Health::Unhealthy,
+            TaskState::Starting,
+            ErrorReason::StillUnhealthy,
+            "still unhealthy: refused",
+        ),
+        (Health::Healthy, TaskState::Running, ErrorReason::Other, ""),
         (
             Health::Unhealthy,
             TaskState::Failed,
+            ErrorReason::Unhealthy,
             "dockerexec: unhealthy container: refused",
         ),
     ] {
@@ -473,7 +479,23 @@ fn a_slow_task_is_stopped_only_after_it_was_healthy() {
         engine.settle(&set);
         let (reported, _, error) = last(&engine);
         assert_eq!((reported, error.as_str()), (state, err));
+        assert_eq!(engine.observed.statuses["t"].reason(), reason);
     }
+}
+
+#[test]
+fn a_kill_at_the_memory_limit_has_its_reason() {
+    let mut limited = task("t", TaskState::Running);
+    let resources = limited.spec.resources.get_or_insert_default();
+    resources.limits.get_or_insert_default().memory = 64 << 20;
+    let set = desired(vec![limited]);
+    let mut engine = Engine::default();
+    engine.settle(&set);
+    for container in engine.observed.containers.values_mut() {
+        container.phase = Phase::Exited { code: 137 };
+    }
+    engine.settle(&set);
+    assert_eq!(engine.observed.statuses["t"].reason(), ErrorReason::OutOfMemory);
 }
 
 #[test]

@@ -100,6 +100,7 @@ async fn a_task_whose_process_ends_loses_its_traffic_and_then_fails() {
     );
     let status = node.reaches(ID, Failed, DETECTION_TIME + TAKEOVER_AFTER).await;
     assert_eq!(status.err, PROCESS_ENDED);
+    assert_eq!(status.reason(), skep_model::ErrorReason::ProcessEnded);
     assert!(node.channels.problem(Component::Engine).is_some());
 }
 
@@ -183,6 +184,7 @@ async fn an_agent_that_starts_during_the_outage_reports_an_earlier_exit() {
     restart_agent(&mut node).await;
     let status = node.reaches(ID, Failed, TAKEOVER_AFTER + SHORT_TIMEOUT).await;
     assert_eq!(status.err, PROCESS_ENDED);
+    assert_eq!(status.reason(), skep_model::ErrorReason::ProcessEnded);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP, TIMED_OUT};
 use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
-use skep_model::{Protocol, TaskAssignment, TaskId, TaskState};
+use skep_model::{ErrorReason, Protocol, TaskAssignment, TaskId, TaskState};
 use skep_network::access::core::allow_lists::has_restricted_host_ports;
 use skep_orchestrator::network::dynamic_ports::is_dynamic;
 use skep_volume::identity::prepare::blocking_restore;
@@ -74,6 +74,7 @@ impl Worker {
             Err(EngineError::Refused { message, .. }) => Outcome::Ended {
                 state: TaskState::Failed,
                 message: "starting",
+                reason: ErrorReason::StartFailed,
                 err: format!("starting container failed: {message}"),
             },
             Err(error) => retry(&error),
@@ -130,6 +131,7 @@ impl Worker {
             Ok(count) => Err(Outcome::Ended {
                 state: TaskState::Failed,
                 message: "starting",
+                reason: ErrorReason::StartFailed,
                 err: format!("starting container failed: it is on only {count} of its {expected} networks"),
             }),
             Err(error) if error.status() == Some(404) => Err(Outcome::Inspect(container_id.to_string())),

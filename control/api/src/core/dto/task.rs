@@ -2,7 +2,9 @@
 //! and networks. If the task left data in local volumes on another node, the message names that node.
 
 use serde::Serialize;
-use skep_model::{GenericResource, NodeId, PortConfig, ServiceId, StringEnum, TaskSpec, TaskState};
+use skep_model::{
+    ErrorReason, GenericResource, NodeId, PortConfig, ServiceId, StringEnum, TaskSpec, TaskState,
+};
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::network::SwarmNetwork;
@@ -45,6 +47,9 @@ struct TaskStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     container_status: Option<ContainerStatus>,
     port_status: PortStatus,
+    /// For `skep stack deploy`. Swarm has no such state, so its clients see no other difference.
+    #[serde(skip_serializing_if = "is_empty")]
+    skep_still_unhealthy: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -112,6 +117,7 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
             port_status: PortStatus {
                 ports: task.status.ports.clone(),
             },
+            skep_still_unhealthy: task.status.reason == ErrorReason::StillUnhealthy,
         },
         desired_state: task.desired_state().as_str(),
         networks_attachments: attachments.collect(),
@@ -163,5 +169,16 @@ mod tests {
             json!({"ContainerID": "", "PID": 0, "ExitCode": 0})
         );
         assert_eq!(shown(TaskState::Pending), Value::Null);
+    }
+
+    #[test]
+    fn only_a_slow_starter_has_a_field_that_swarm_lacks() {
+        let shown = |reason: ErrorReason| {
+            let mut task = skep_model::Task::default();
+            task.status.set_reason(reason);
+            json!(task_dto(&ClusterState::default(), &task))["Status"]["SkepStillUnhealthy"].clone()
+        };
+        assert_eq!(shown(ErrorReason::StillUnhealthy), true);
+        assert_eq!(shown(ErrorReason::Unhealthy), Value::Null);
     }
 }

@@ -65,7 +65,7 @@ fn the_log_is_advised_only_for_a_task_that_has_run() {
         swarm.run("advance 1;task web.1 failed;settle");
         assert_eq!(swarm.commands(), ["docker service logs --tail 20 web"]);
         let mut task = Task::clone(swarm.world.state.tasks.values().next().unwrap());
-        task.status.err = "starting container failed: no such file".to_string();
+        task.status.set_reason(ErrorReason::StartFailed);
         swarm.world.state.tasks.insert(task.id.clone(), Arc::new(task));
         assert_eq!(swarm.commands(), ["docker service ps --no-trunc web"]);
     }
@@ -99,6 +99,7 @@ fn a_task_at_its_memory_limit_is_not_explained_by_its_log() {
     let limits = &mut task.spec.resources.get_or_insert_default().limits;
     limits.get_or_insert_default().memory = 64 << 20;
     task.status.err = crate::out_of_memory::cause(&task.spec, 137).unwrap();
+    task.status.set_reason(ErrorReason::OutOfMemory);
     swarm.world.state.tasks.insert(task.id.clone(), Arc::new(task));
     assert!(swarm.texts()[0].ends_with("memory limit of 64 MiB"));
     assert_eq!(swarm.commands(), ["skep stats"]);
