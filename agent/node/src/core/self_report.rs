@@ -59,6 +59,34 @@ impl Component {
         )
     }
 
+    /// Whether a finding with this id describes the problems of this component.
+    fn is_described_by(self, id: &FindingId) -> bool {
+        use FindingId as Id;
+        match self {
+            Component::Storage => *id == Id::Storage,
+            Component::NetworkStart => *id == Id::Network,
+            Component::Engine => *id == Id::DockerVersion,
+            Component::Outage | Component::Anycast => *id == Id::NetworkProblem,
+            Component::Role => *id == Id::Role,
+            Component::Metrics => *id == Id::Metrics,
+            Component::ManagerData => *id == Id::ManagerData,
+            Component::Manager => *id == Id::Manager,
+            Component::Network => matches!(id, Id::NetworkProblem | Id::DockerUser | Id::FlowTable),
+            Component::Connectivity => matches!(
+                id,
+                Id::PeerProbes
+                    | Id::PeerVxlan
+                    | Id::PeerMtu
+                    | Id::PeerWireguard
+                    | Id::PeerManager
+                    | Id::PeerNat
+                    | Id::PeerDuplicate
+            ),
+            Component::DockerRules => *id == Id::DockerRules,
+            Component::DataRoot => *id == Id::DockerDataRoot,
+        }
+    }
+
     /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. Returns `None`
     /// if they depend on further facts; `daemon/node_problems.rs` then chooses them.
     fn advice(self) -> Option<(FindingId, Advice)> {
@@ -194,9 +222,12 @@ impl SelfReport {
     /// Merges the findings that have the same id and object.
     fn reported_findings(&self) -> Vec<NodeFinding> {
         let known = || self.node_findings.iter().chain(&self.engine_findings);
-        let is_described =
-            |text: &str| known().any(|one| one.text.contains(text) || text.contains(&one.text));
-        let others = self.problems().filter(|(_, text)| !is_described(text));
+        let is_described = |component: Component| match component {
+            // The findings about the Engine are from the time when it responded.
+            Component::Engine if self.is_engine_down => false,
+            _ => known().any(|one| one.object.is_empty() && component.is_described_by(&one.id)),
+        };
+        let others = self.problems().filter(|(component, _)| !is_described(*component));
         let others = others.map(|(component, text)| {
             let id = if component == Component::Engine {
                 FindingId::Docker
@@ -369,6 +400,23 @@ mod tests {
         let reported = self_report.node_status(&NodeStatus::default(), None).findings;
         let ids = Vec::from_iter(reported.iter().map(|finding| finding.id.as_str()));
         assert_eq!(ids, ["clock", "docker", "docker-storage", "node", "storage"]);
+    }
+
+    #[test]
+    fn a_finding_describes_a_problem_whatever_its_wording() {
+        let ids = |self_report: &SelfReport| {
+            Vec::from_iter(
+                self_report
+                    .reported_findings()
+                    .into_iter()
+                    .map(|finding| finding.id),
+            )
+        };
+        let mut self_report = with(&[(Component::Engine, "29.0.2 crashes")]);
+        self_report.engine_findings = vec![Finding::error(FindingId::DockerVersion, "unsupported", "")];
+        assert_eq!(ids(&self_report), ["docker-version"]);
+        self_report.record_engine_outage(Duration::ZERO);
+        assert_eq!(ids(&self_report), ["docker", "docker-version"]);
     }
 
     #[test]
