@@ -33,9 +33,7 @@ pub struct RouterRow {
     /// serve such a router.
     pub implied: bool,
     pub middlewares: Vec<String>,
-    /// One of `serves`, `closed: REASON` (the router responds with 503) or `not served: REASON` (the router
-    /// takes no requests).
-    pub state: String,
+    pub state: State,
 }
 
 /// The host names of an HTTPS router, which need certificates. Whichever certificate resolver the labels
@@ -60,7 +58,7 @@ pub struct TlsHosts {
 impl RouterRow {
     /// Whether the router takes requests, even if only to respond with 503.
     pub fn is_served(&self) -> bool {
-        !self.state.starts_with("not served")
+        !matches!(self.state, State::NotServed(_))
     }
 }
 
@@ -82,7 +80,7 @@ impl Table {
                     .collect(),
                 implied: router.is_implied,
                 middlewares: router.spec.middlewares.clone(),
-                state: router.state.to_string(),
+                state: router.state.clone(),
             })
             .collect();
         routers.sort_by(|left, right| {

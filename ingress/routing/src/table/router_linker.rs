@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::router::{Router, Target};
 use super::shared_definitions::{MergedTarget, RouterDefinition, Targets};
 use crate::labels::{Scheme, ServiceRef};
@@ -16,7 +18,8 @@ use crate::middlewares::resolve::Resolver;
 use crate::request_counters::Meters;
 use crate::settings::{Ports, TrustedProxies};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum State {
     Serves,
     /// The router responds with 503, for this reason.

@@ -155,7 +155,7 @@ pub fn format_routes(report: &Report) -> String {
             &router.rule,
             &ports,
             &middlewares,
-            &router.state,
+            &router.state.to_string(),
         ]);
     }
     let problems = report

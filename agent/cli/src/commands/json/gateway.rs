@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_client::output::Document;
 use skep_model::api::{certificates, gateway};
+use skep_routing::table::State;
 use skep_routing::{label_problem, route_status};
 
 use super::define::{Time, documents, enums, list, non_empty, views};
@@ -55,9 +56,16 @@ views! {
         ports: Vec<String>,
         middlewares: Vec<String>,
         /// `serves`, `closed` if the router responds with 503, or `not-served` if it gets no requests.
-        state: String = router.state.split(':').next().unwrap_or_default().replace(' ', "-"),
+        state: &'static str = match router.state {
+            State::Serves => "serves",
+            State::Closed(_) => "closed",
+            State::NotServed(_) => "not-served",
+        },
         /// Why the router is closed or not served.
-        reason: Option<String> = router.state.split_once(": ").map(|(_, reason)| reason.to_string()),
+        reason: Option<String> = match &router.state {
+            State::Serves => None,
+            State::Closed(reason) | State::NotServed(reason) => Some(reason.clone()),
+        },
     }
 
     struct LabelProblem(problem: label_problem::Problem) {

@@ -213,9 +213,12 @@ fn times_of_each_unit_become_rfc_3339() {
 #[test]
 fn the_state_of_a_router_has_no_text() {
     for (shown, expected) in [
-        ("serves", json!(["serves", null])),
-        ("closed: no middleware: a", json!(["closed", "no middleware: a"])),
-        ("not served: no rule", json!(["not-served", "no rule"])),
+        (json!("serves"), json!(["serves", null])),
+        (
+            json!({"closed": "no middleware: a"}),
+            json!(["closed", "no middleware: a"]),
+        ),
+        (json!({"not-served": "no rule"}), json!(["not-served", "no rule"])),
     ] {
         let row = json!({
             "name": "a", "service": "web", "rule": "", "entry_points": [], "tls": false,

@@ -161,7 +161,7 @@ fn report_lines_stay_short_with_many_name_collisions() {
     assert_eq!(auth_service(&table, "http://web.s2999"), "s2999_auth");
     let report = table.report();
     assert_eq!(report.routers.len(), 6000);
-    assert!(report.routers.iter().all(|row| row.state.len() < 200));
+    assert!(report.routers.iter().all(|row| row.state.to_string().len() < 200));
 }
 
 #[test]
