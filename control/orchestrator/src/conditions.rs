@@ -32,6 +32,7 @@ pub use gateway::{CERT_LIFETIME_DIVISOR, CERT_WARN_SECS};
 pub use issues::{Assessment, HealthIssue, issues};
 pub use node_findings::is_reported_by;
 pub use nodes::{DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES, disk_finding, fullest_disk};
+pub(crate) use slots::health_check_advice;
 
 /// Returns the conditions of all objects of one kind.
 type Evaluate = fn(&ClusterState, &Evidence) -> Vec<Condition>;

@@ -171,7 +171,7 @@ pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explanation {
         ),
         TaskState::Running if task.status.unhealthy => explanation(
             format!("{title} runs on {host}, but its health check fails"),
-            Advice::run(format!("docker service logs {}", task.id)),
+            conditions::health_check_advice(&task.service.name),
         ),
         TaskState::Running => explanation(format!("{title} runs on {host}"), ""),
         _ if task.desired_state == TaskState::Ready => explain_waiting(task, &title, now),
@@ -256,7 +256,10 @@ fn diagnose(status: &TaskStatus, service: &str) -> (&'static str, Advice) {
     let update = |option: &str| Advice::from(format!("docker service update {option} {service}"));
     match code {
         // This case comes first, because the error includes the check's output, which may say anything.
-        _ if status.reason == ErrorReason::Unhealthy => (" (its health check failed)", Advice::default()),
+        _ if status.reason == ErrorReason::Unhealthy => (
+            " (its health check failed)",
+            conditions::health_check_advice(service),
+        ),
         _ if mentions(crate::local_image::FETCH_FAILED) => (
             " (if no node has the image any more, build it again on a manager)",
             Advice::run(format!("docker service update --force {service}")),

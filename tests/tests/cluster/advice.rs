@@ -89,7 +89,7 @@ fn stopped_server(node: &Node) -> Result<()> {
     node.docker_ok(&["pause", &container])?;
     check_fault(node, "service term has a paused task", Repair::Advice)?;
     node.docker_ok(&["stop", &container])?;
-    check_fault(node, "service term runs 0 of 1 tasks", Repair::Advice)?;
+    check_fault(node, "service term runs 0 of 1 tasks", Repair::LastResort)?;
     swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;
     node.docker_ok(&["service", "rm", "term"]).map(drop)
 }

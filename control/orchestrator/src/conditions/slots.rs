@@ -17,6 +17,7 @@ pub const START_PERIOD: Nanos = 5 * 60 * SECOND;
 /// A slot has stopped crashing when its task has run for this long, and for twice the longest time between
 /// its last crashes.
 const MIN_STABLE_PERIOD: Nanos = 30 * SECOND;
+const FOREGROUND: &str = "if its program moves to the background, keep it in the foreground";
 
 pub struct Slot<'a> {
     /// Oldest first.
@@ -171,22 +172,37 @@ pub fn advice(service: &str, task: Option<&Task>) -> Advice {
         return Advice::run(format!("skep explain {service}"));
     }
     if task.is_some_and(stays_complete) {
-        return Advice::new(
-            "restart its tasks after every exit",
+        let explanation = format!("{FOREGROUND}; see when its tasks ended");
+        return Advice::new(explanation, list_tasks(service)).or_last_resort(
+            "if the server does not exit by itself but was stopped, restart it after every exit",
+            "its restart condition",
             format!("docker service update --detach --restart-condition any {service}"),
         );
     }
     let started = task.filter(|task| task.status.reason != ErrorReason::StartFailed);
     match started.filter(|task| matches!(task.status.state(), TaskState::Failed | TaskState::Complete)) {
         Some(task) => exit_advice(service, task),
-        None => Advice::run(format!("docker service ps --no-trunc {service}")),
+        None => Advice::run(list_tasks(service)),
     }
 }
 
-/// The log does not explain a task that the kernel has killed.
+fn list_tasks(service: &str) -> String {
+    format!("docker service ps --no-trunc {service}")
+}
+
+/// The output of a health check is in the task's error, and not in its log.
+pub fn health_check_advice(service: &str) -> Advice {
+    Advice::new("see the output of its health check", list_tasks(service))
+}
+
+/// The log does not explain a task that the kernel has killed, or that has failed its health check.
 pub fn exit_advice(service: &str, task: &Task) -> Advice {
     match task.status.reason() {
         ErrorReason::OutOfMemory => memory_advice(service),
+        ErrorReason::Unhealthy => health_check_advice(service),
+        _ if task.status.state() == TaskState::Complete => {
+            Advice::new(format!("{FOREGROUND}; see its log"), log_advice(service).command)
+        }
         _ => log_advice(service),
     }
 }

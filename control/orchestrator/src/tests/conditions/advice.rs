@@ -104,3 +104,19 @@ fn a_task_at_its_memory_limit_is_not_explained_by_its_log() {
     assert!(swarm.texts()[0].ends_with("memory limit of 64 MiB"));
     assert_eq!(swarm.commands(), ["skep stats"]);
 }
+
+#[test]
+fn a_failed_health_check_leads_to_its_output() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 1 --restart none;settle;advance 1;task web.1 failed;settle");
+    let mut task = Task::clone(swarm.world.state.tasks.values().next().unwrap());
+    task.status.set_reason(ErrorReason::Unhealthy);
+    swarm
+        .world
+        .state
+        .tasks
+        .insert(task.id.clone(), Arc::new(task.clone()));
+    assert_eq!(swarm.commands(), ["docker service ps --no-trunc web"]);
+    let explained = crate::explain::task(&swarm.world.state, &task, swarm.world.now);
+    assert_eq!(explained.advice.command, "docker service ps --no-trunc web");
+}

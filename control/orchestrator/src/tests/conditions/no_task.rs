@@ -25,9 +25,15 @@ fn a_server_that_exits_with_code_0_is_reported_until_it_is_restarted() {
             assert_eq!(swarm.states(kind), ["working"], "{mode} {exposure}");
             swarm.run(&format!("task {task} complete;settle"));
             assert_eq!(swarm.states(kind), ["failing"], "{mode} {exposure}");
-            assert_eq!(
-                swarm.commands(),
-                ["docker service update --detach --restart-condition any web"]
+            // A restart would loop if the server moves to the background.
+            assert_eq!(swarm.commands(), ["docker service ps --no-trunc web"]);
+            let advice = issues(&swarm.conditions()).remove(0).finding.advice;
+            assert!(
+                advice
+                    .last_resort
+                    .unwrap()
+                    .command
+                    .contains("--restart-condition any")
             );
             swarm.run("service update web --restart any;settle;advance 10;settle");
             assert_eq!(swarm.states(kind), ["working"], "{mode} {exposure}");
