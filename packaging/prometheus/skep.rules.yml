@@ -18,7 +18,7 @@ groups:
           summary: The swarm accepts no changes and replaces no tasks, because it has no leader
           description: >-
             Containers keep running. Start the managers that are down: more than half of all managers must be reachable. 'skep status' on a manager names those
-            that are not. If they will not return, see docs/guides/disaster-recovery.md.
+            that are not. If they will not return, see /usr/share/doc/skep/docs/guides/disaster-recovery.md.
       - alert: SkepQuorumAtRisk
         expr: >-
           max(skep_managers_failure_tolerance) == 0 and max(skep_managers_reachable) < max(skep_managers) and max(skep_raft_has_leader) == 1

@@ -1,9 +1,10 @@
-//! Tests that no advice begins with a command that gives something up.
+//! Tests that no advice begins with a command that gives something up, and that the advice for a recovery
+//! names a file that hosts have.
 
 use std::path::Path;
 
 /// Parts of the commands that give something up.
-const LOSSES: [&str; 12] = [
+const LOSSES: [&str; 14] = [
     " rm ",
     "\"rm ",
     "system prune",
@@ -16,6 +17,8 @@ const LOSSES: [&str; 12] = [
     "upgrade finish",
     "} empty",
     "-P FORWARD",
+    "systemctl stop",
+    "--restart-condition",
 ];
 
 /// Returns the text between the parentheses of each call that begins with `start`.
@@ -67,5 +70,18 @@ fn only_a_last_resort_gives_something_up_and_it_says_when() {
     for advice in last {
         let when = advice.trim_start().trim_start_matches("format!(");
         assert!(when.starts_with("\"if "), "{advice}");
+    }
+}
+
+#[test]
+fn the_guide_for_a_recovery_is_named_by_its_installed_path() {
+    let mut sources = Vec::new();
+    product_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &mut sources);
+    let lines = sources.iter().flat_map(|source| source.lines());
+    let code = lines.filter(|line| !line.trim_start().starts_with("//"));
+    let mentions = Vec::from_iter(code.filter(|line| line.contains("disaster-recovery.md")));
+    assert!(!mentions.is_empty());
+    for line in mentions {
+        assert!(line.contains("/usr/share/doc/skep/"), "{line}");
     }
 }

@@ -109,8 +109,8 @@ impl Component {
             Component::DataRoot => Some((
                 FindingId::DockerDataRoot,
                 Advice::new(
-                    "update no service yet. Stop Docker, copy the volumes of these tasks to the new directory again, and start Docker",
-                    "systemctl stop docker",
+                    "update no service yet. Stop Docker, copy the volumes of these tasks to the new directory again, and start Docker. See the new directory",
+                    "docker info --format '{{.DockerRootDir}}'",
                 ),
             )),
             _ => None,

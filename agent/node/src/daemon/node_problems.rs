@@ -31,12 +31,12 @@ use crate::core::self_report::Component;
 use crate::io::nat;
 use crate::state::{AgentContext, MemberChannels};
 
-const RECOVERY_REMEDY: &str = "docs/guides/disaster-recovery.md explains what to do";
+const RECOVERY_REMEDY: &str = "/usr/share/doc/skep/docs/guides/disaster-recovery.md explains what to do";
 /// The remedy for a node that reaches no other node. It steers users away from `--force-new-cluster`, which
 /// would create a second swarm if the other managers still work.
-const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/guides/disaster-recovery.md";
+const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see /usr/share/doc/skep/docs/guides/disaster-recovery.md";
 const CUT_OFF_REMEDY: &str = "open TCP 2377 between this manager and the others, in both directions. The swarm works, and needs no recovery";
-const NO_QUORUM_REMEDY: &str = "run `skep status` on the other managers. If they have a leader, open TCP 2377 between them and this manager. Otherwise start the managers that are down. Only if more than half of them are lost for good, see docs/guides/disaster-recovery.md";
+const NO_QUORUM_REMEDY: &str = "run `skep status` on the other managers. If they have a leader, open TCP 2377 between them and this manager. Otherwise start the managers that are down. Only if more than half of them are lost for good, see /usr/share/doc/skep/docs/guides/disaster-recovery.md";
 const RECONNECT_REMEDY: &str =
     "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
 const ADDRESS_LOST_REMEDY: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
@@ -83,7 +83,7 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
                     "the swarm continued without what this manager had stored, which is kept in {path}"
                 );
                 let explanation =
-                    "docs/guides/disaster-recovery.md explains how to go back to it. See its age";
+                    "/usr/share/doc/skep/docs/guides/disaster-recovery.md explains how to go back to it. See its age";
                 let advice = Advice::new(explanation, format!("ls -l '{path}'")).or_last_resort(
                     "if you do not need it, remove it",
                     "the changes that only this manager had",

@@ -156,7 +156,7 @@ async fn notify_managers(state_dir: &Path) {
     if let Err(reason) = reason {
         say_error!(
             "the managers do not know that this node has left ({reason}): run docker node rm --force there. If they have no leader now, see \
-             docs/guides/disaster-recovery.md"
+             /usr/share/doc/skep/docs/guides/disaster-recovery.md"
         );
     }
 }

@@ -57,7 +57,7 @@ impl NodeInterfaces {
             // No command is offered: the address usually returns, and a last manager that leaves deletes
             // the swarm.
             let advice = "give an interface of this host that address again. If the address has changed for \
-                          good, see docs/guides/disaster-recovery.md";
+                          good, see /usr/share/doc/skep/docs/guides/disaster-recovery.md";
             problems.extend(self.outage().map(|text| Problem::new(text, advice)));
             return Ok(());
         };
