@@ -25,7 +25,7 @@ function Name({ service }) {
   const share = isMoving && update.total > 0 ? update.done / update.total : 0;
   return html`<a class="name" href=${serviceLink(service.name)} title=${service.name}>
     <span class="word"><span class="stack">${stack}</span>${name}</span>
-    ${isPaused && html`<em class="bad">update paused</em>`}
+    ${isPaused && html`<em class="bad" title="The update is paused">paused</em>`}
     ${isMoving && html`<em>${update.state === "updating" ? "updating" : "rolling back"}</em>`}
     <${Count} service=${service} />
     ${isMoving && html`<i class="progress" style=${{ "--share": `${share * 100}%` }}></i>`}

@@ -2,8 +2,8 @@
 
 import { html } from "./vendor/preact-htm.js";
 import { request, live } from "./stream.js";
-import { Advice, Age, Dot, ServiceName, Spark, useRequest, useLive } from "./parts.js";
-import { expectedTasks, isCompleted, isOld } from "./core/model.js";
+import { Advice, Age, Dot, Findings, ServiceName, Spark, useRequest, useLive } from "./parts.js";
+import { expectedTasks, findingsOf, isCompleted, isOld } from "./core/model.js";
 import { bytes, imageName, nameParts, otherTag, rate, short } from "./core/words.js";
 import { Change } from "./change.js";
 import { Failures } from "./failures.js";
@@ -22,6 +22,7 @@ export function Service({ name, query }) {
       <p>${imageName(service.image)}</p></div>
     <${Running} service=${service} />
     <${Update} service=${service} />
+    <${Findings} all=${findingsOf(live.state, service)} />
     <${Explanation} service=${service} />
     <div class="sides">
       <div class="main">

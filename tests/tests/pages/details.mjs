@@ -180,7 +180,31 @@ async function requests({ manager, page, open, folder, wrong }) {
   assert.deepEqual(wrong.splice(0).filter((text) => !text.includes("ERR_INCOMPLETE_CHUNKED_ENCODING")), []);
 }
 
+async function findingRows({ manager, page, open, folder }) {
+  const name = "monitoring_alertmanager";
+  const state = swarm(["node1"], [[name, 1, { health: "error", update: { state: "paused", done: 0, total: 1, started_at: AT } }], ["web", 1]]);
+  const advice = { explanation: "correct the port or the scheme in the labels of the route, ".repeat(2), command: `docker service logs --tail 20 ${name}` };
+  state.swarm.findings = [
+    { object: name, severity: "error", text: "no task accepts requests from the gateway, ".repeat(4), advice },
+    { object: "web:80/tcp", severity: "warning", text: "replies pass the entry node", advice: {} },
+  ];
+  manager.show(state);
+  await open();
+  const row = page.locator(".findings .error");
+  await row.waitFor();
+  const [text, ...parts] = await row.locator(".what, .advice, .command").evaluateAll((all) => all.map((one) => one.getBoundingClientRect().left));
+  assert.ok(parts.every((left) => left >= text), `the text begins at ${text}, and the advice at ${parts}`);
+  assert.ok(await page.locator(".name em").evaluate((label) => label.scrollWidth <= label.clientWidth), "the label is cut off");
+  await page.screenshot({ path: `${folder}/findings.png` });
+  await open(`/view/services/${name}`);
+  await page.getByText("The update is paused").waitFor();
+  assert.deepEqual(await page.locator(".findings .level").allTextContents(), ["Error"]);
+  await open("/view/services/web");
+  await page.locator(".findings").getByText("replies pass the entry node").waitFor();
+}
+
 export const details = [
+  ["findings_are_aligned_and_shown_with_their_service", findingRows],
   ["colour_means_health", colours],
   ["a_routed_service_shows_its_requests", requests, { timezoneId: "UTC" }],
   ["a_restarting_task_is_described", restarting],

@@ -167,6 +167,9 @@ export function findings(state, edges) {
       };
     });
   const rank = (finding) => (finding.severity === "error" ? 0 : 1);
-  const silenced = (state.swarm.silenced || []).map(({ text }) => ({ severity: "silenced", text, advice: {} }));
+  const silenced = (state.swarm.silenced || []).map(({ object, text }) => ({ severity: "silenced", object, text, advice: {} }));
   return [...[...reported, ...drops].sort((a, b) => rank(a) - rank(b)), ...silenced];
 }
+
+/** Returns the findings about a service and its published ports, which are named `SERVICE:PORT/PROTOCOL`. */
+export const findingsOf = (state, service) => findings(state, []).filter(({ object }) => object?.split(":")[0] === service.name);

@@ -116,6 +116,7 @@ fn is_unchanged<T, K: RecordKey>(objects: Option<&Records<T, K>>, id: &K, object
 
 fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) -> dashboard_events::Swarm {
     let finding = |finding: &Finding| dashboard_events::Finding {
+        object: finding.object.clone(),
         severity: finding.severity,
         text: finding.text.clone(),
         advice: finding.advice.clone(),

@@ -40,6 +40,8 @@ pub struct Swarm {
 
 #[derive(Debug, Serialize)]
 pub struct Finding {
+    /// See [`super::finding::Finding::object`].
+    pub object: String,
     pub severity: Severity,
     pub text: String,
     pub advice: Advice,
