@@ -23,6 +23,9 @@ macro_rules! drop_reasons {
                 match self { $(DropReason::$variant => $text,)* }
             }
         }
+
+        // A reason beyond the map would not be counted.
+        $(const _: () = assert!($value < crate::DROP_SLOTS);)*
     };
 }
 

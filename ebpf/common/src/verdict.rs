@@ -53,5 +53,7 @@ impl Redirect {
 /// The number of slots in the counter map. They count received, passed, redirected and dropped packets.
 pub const COUNTER_SLOTS: u32 = 4;
 /// The number of slots in the drop map. There are more slots than reasons, so that a new reason needs no new
-/// map.
-pub const DROP_SLOTS: u32 = 64;
+/// map. It is a power of two, because the programs extract a reason with a mask.
+pub const DROP_SLOTS: u32 = 128;
+
+const _: () = assert!(DROP_SLOTS.is_power_of_two());

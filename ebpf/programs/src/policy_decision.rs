@@ -1,13 +1,14 @@
 //! The decision of network policy on a connection, and the verdict that follows from it.
 //! `bin/datapath/policy_rules.rs` looks up the rules.
 
-use skep_ebpf_common::DropReason;
+use skep_ebpf_common::{DROP_SLOTS, DropReason};
 
 use crate::scalar::scalar;
 use crate::verdict::Verdict;
 
 /// The bit of a [`Decision`] which says that the violated rule is in audit mode.
 const AUDITED: u32 = 0x80;
+const _: () = assert!(DROP_SLOTS <= AUDITED);
 
 /// [`Self::ALLOW`], or a violation. A violation has the [`DropReason`] that names the violated rule, and is
 /// either enforced or only audited.

@@ -1,7 +1,7 @@
 //! The verdict on a packet: what the steps of a program tell each other. `bin/datapath/verdict.rs` turns the
 //! final verdict into an action for the kernel.
 
-use skep_ebpf_common::DropReason;
+use skep_ebpf_common::{DROP_SLOTS, DropReason};
 
 use crate::scalar::scalar;
 
@@ -11,7 +11,8 @@ const REFUSE: u32 = 0x400;
 const REPORT_MTU: u32 = 0x800;
 const RESET_PEER: u32 = 0x1000;
 /// The mask of the bits that hold the drop reason.
-const REASON: u32 = 0x3f;
+const REASON: u32 = DROP_SLOTS - 1;
+const _: () = assert!(REASON < DROP);
 
 /// The verdict on a packet.
 ///
