@@ -18,6 +18,13 @@
 //! hickory-server answers outside clients (`zone_catalog.rs`), behind Skep's own listeners, which give each
 //! client a fair share. For containers, the server uses only hickory's message format, because the names that
 //! a container sees depend on the container and belong to no zone.
+//!
+//! # Invariants
+//!
+//! - The response of an upstream server is never cached, so one container cannot affect the answers of another.
+//! - The [`Observer`] gets the addresses of a forwarded name before the container does. If it fails to admit
+//!   them, the container gets SERVFAIL.
+//! - Queries of clients outside the swarm are never forwarded, and run on a thread of their own.
 
 pub mod core;
 mod egress_observer;

@@ -5,6 +5,13 @@
 //! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order
 //! carry the suffix `_be`. Raise [`LAYOUT`] when you change a type, so that the changed maps are pinned in a
 //! new directory.
+//!
+//! # Invariants
+//!
+//! - [`maps`] is the only list of maps. The programs define their maps from it, and the loader opens them
+//!   with its types.
+//! - A [`DropReason`] keeps its number and its name, and has a slot in the map of drop counters.
+//! - A hash depends only on its arguments, so all nodes rank the tasks of a connection alike.
 #![no_std]
 
 mod address;

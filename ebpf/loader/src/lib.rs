@@ -3,6 +3,15 @@
 //!
 //! In reading order: `tables` is the caller's input, `core` turns it into map contents without side effects,
 //! `io` talks to the kernel, and [`Datapath`] ties them together.
+//!
+//! # Invariants
+//!
+//! - The programs and their tables are pinned. Packets are forwarded while the agent is down.
+//! - An upgrade keeps open connections. The programs of a new map layout handle no packet before their tables
+//!   are complete.
+//! - A sync writes an entry before the entries that refer to it. After an error, the next sync completes the
+//!   work.
+//! - A flow between containers is never evicted for a flow to a published port.
 
 mod core;
 mod datapath;

@@ -9,6 +9,14 @@
 //! which ports they cannot bind. [`verdict`] says what happens to a packet, and [`policy_decision`] whether a
 //! connection is allowed. [`scalar`] passes both between eBPF functions. [`multicast`] limits broadcast and
 //! multicast. [`flow_history`] reduces packets to the kinds of traffic that a node remembers.
+//!
+//! # Invariants
+//!
+//! - This library calls no kernel helper and opens no map. Only `bin/` does.
+//! - A forged TCP packet establishes no flow to a published port, unless it guesses the task's sequence number.
+//! - The programs evict nothing from the table of established flows. Only the loader does.
+//! - Each program stays below the verifier's limits for maps, stack and call frames, as Linux 6.1 counts them
+//!   (`ebpf/programs/tests/ebpf/verifier_limits.rs`).
 #![no_std]
 
 pub mod checksum;

@@ -10,6 +10,13 @@
 //!
 //! Names in a domain with a DNS provider are validated through TXT records instead
 //! (`controller/dns_solver.rs`).
+//!
+//! # Invariants
+//!
+//! - A host name is never in two orders at once.
+//! - Nothing is ordered for a name that a valid certificate of the user covers.
+//! - A certificate that Skep ordered is removed only if all reachable gateways have better ones for its names,
+//!   or if it has expired.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,6 +15,14 @@
 //! - [`io::probe_handle`] starts the thread, and offers the results on watch channels.
 //! - [`io::probe_loop`] sends and receives with high priority ([`io::thread_priority`]). The thread gets its
 //!   configuration from a watch channel, and reports each result to the [`Sink`] first.
+//!
+//! # Invariants
+//!
+//! - A probe counts only if it is signed with one of the swarm's keys. A replayed probe does not make a dead
+//!   node look alive.
+//! - A holder's lease ends before the grants that it rests on. So two nodes never hold an address by a majority
+//!   of the same observers. `core/lease.rs` lists the cases in which a node needs no majority.
+//! - Clocks must run at the same speed, but need not show the same time.
 
 mod core;
 #[cfg(test)]

@@ -7,6 +7,13 @@
 //! - `core` has the pure functions that check, rewrite and balance requests.
 //! - [`io`] has the sockets, TLS, the proxy itself, and the process that keeps the sockets open during an
 //!   upgrade.
+//!
+//! # Invariants
+//!
+//! - While the agent is down, the gateway serves the last configuration that it received.
+//! - The listening sockets stay open while a worker is replaced.
+//! - A client's `X-Forwarded-For` reaches a task only if the client is a trusted proxy.
+//! - A request with an ambiguous length never reaches a task.
 
 mod core;
 #[cfg(test)]

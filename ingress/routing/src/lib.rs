@@ -16,6 +16,12 @@
 //! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
 //! - `request_counters` counts requests, and [`route_status`] describes the routes for users.
 //! - [`backend_ports`] lists the ports that the gateway may connect to.
+//!
+//! # Invariants
+//!
+//! - A router with access control fails closed: after a mistake in its middlewares, it responds with 503.
+//! - A router that cannot be parsed takes no request from another stack.
+//! - Rules match the normalized path, so dot segments and needless percent-encoding bypass no rule.
 
 pub mod backend_ports;
 pub mod certificate;
