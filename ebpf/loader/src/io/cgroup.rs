@@ -49,7 +49,8 @@ pub enum CgroupError {
 /// A group of socket programs that work only if all of them are attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// Translates destinations, and hides the translation from the process.
+    /// Translates destinations, and hides the translation from the process. Also closes the VXLAN port to
+    /// users other than root.
     Dial,
     /// Rejects binds to published ports.
     Guard,
@@ -69,6 +70,7 @@ impl Group {
                 ("socket_getpeername4", Call::GetPeerName4),
                 ("socket_getpeername6", Call::GetPeerName6),
                 ("socket_sendmsg4", Call::UDPSendMsg4),
+                ("socket_sendmsg6", Call::UDPSendMsg6),
                 ("socket_connect6", Call::Connect6),
                 ("socket_connect4", Call::Connect4),
             ],

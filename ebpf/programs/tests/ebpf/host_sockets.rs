@@ -1,5 +1,6 @@
 //! Tests that a node's own processes reach published ports through the loopback, the node's addresses and
-//! floating IPs. The processes must not be able to bind such a port. Also tests a machine without cgroup2.
+//! floating IPs. The processes must not be able to bind such a port. Also tests who may send to the VXLAN
+//! port, and a machine without cgroup2.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -169,6 +170,70 @@ fn udp_replies_come_from_dialed_address() {
     let mut buffer = [0; 8];
     let (_, from) = elsewhere.recv_from(&mut buffer).expect("arrives");
     assert_eq!(from.ip(), own);
+}
+
+/// Runs `action` in a namespace as the user `nobody`.
+fn as_nobody<T: Send>(space: &NetNs, action: impl FnOnce() -> T + Send) -> T {
+    const NOBODY: libc::c_long = 65_534;
+    space.run(|| {
+        // SAFETY: the call takes only numbers. Unlike libc's wrapper, it changes only this thread.
+        let result = unsafe { libc::syscall(libc::SYS_setresuid, NOBODY, NOBODY, NOBODY) };
+        assert_eq!(result, 0, "{}", io::Error::last_os_error());
+        action()
+    })
+}
+
+/// Tries `sendto` and `connect` with a UDP socket. Returns how many of the two were not permitted.
+fn count_refusals(to: IpAddr, port: u16) -> usize {
+    let any: IpAddr = match to {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).expect("bind");
+    socket.set_broadcast(true).expect("allow broadcast");
+    let results = [
+        socket.send_to(b"?", (to, port)).map(drop),
+        socket.connect((to, port)),
+    ];
+    let errors = results.into_iter().filter_map(Result::err);
+    errors
+        .inspect(|error| assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{to}: {error}"))
+        .count()
+}
+
+#[test]
+fn only_root_sends_to_the_vxlan_port() {
+    let mut lab = lab(2);
+    lab.enable_ipv6();
+    lab.sync();
+    let (node, peer) = (&lab.nodes[1], &lab.nodes[0]);
+    let port = node.config.data_path_port;
+    for to in [
+        LOCALHOST,
+        Ipv4Addr::UNSPECIFIED.into(),
+        node.address.into(),
+        peer.address.into(),
+        IpAddr::from([192, 0, 2, 255]),
+        mapped(peer.address),
+        crate::lab::node_address_v6(peer.index).into(),
+    ] {
+        assert_eq!(as_nobody(&node.space, || count_refusals(to, port)), 2, "{to}");
+        assert_eq!(as_nobody(&node.space, || count_refusals(to, port + 1)), 0, "{to}");
+        assert_eq!(node.space.run(|| count_refusals(to, port)), 0, "{to}");
+    }
+    let elsewhere = as_nobody(&lab.client, || count_refusals(LOCALHOST, port));
+    assert_eq!(elsewhere, 0, "a namespace that is no node's");
+
+    // The task is on the other node, so the kernel sends VXLAN on behalf of this user.
+    as_nobody(&node.space, || {
+        let error = TcpStream::connect((LOCALHOST, port)).expect_err("nothing listens");
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+        TcpStream::connect_timeout(&(LOCALHOST, 8080).into(), IO_TIMEOUT).expect("a published port");
+        let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
+        socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+        socket.send_to(b"hello ", (LOCALHOST, 5353)).expect("send");
+        assert_eq!(receive(&socket).0, format!("hello {}", node.address));
+    });
 }
 
 /// The nftables rule stands for the agent's chain `skep_connected_udp`.
@@ -519,7 +584,7 @@ fn programs_are_replaced_in_place_and_removed_with_node() {
     let own = SocketAddr::new(IpAddr::V4(node.address), 8080);
     let stream = node.space.run(|| TcpStream::connect(own)).expect("connect");
     let before = links(node);
-    assert_eq!(before.len(), 9, "{before:?}");
+    assert_eq!(before.len(), 10, "{before:?}");
     let node = &mut lab.nodes[0];
     drop(node.datapath.take());
     node.open();
@@ -546,7 +611,7 @@ fn programs_are_replaced_in_place_and_removed_with_node() {
     let node = &mut lab.nodes[0];
     let newer = links(node);
     assert!(
-        newer.len() == 9 && after.values().all(|(link, _)| is_released(*link)),
+        newer.len() == 10 && after.values().all(|(link, _)| is_released(*link)),
         "{newer:?}"
     );
     assert_eq!(stream.peer_addr().expect("a peer"), own, "an old connection");

@@ -6,21 +6,27 @@
 //! node's network namespace. If the socket dials a published port, the routing mesh's address replaces the
 //! destination. The program `from_host` then handles the packets like those of bridged containers. Replies
 //! and getpeername(2) still show the address that was dialed.
+//!
+//! The programs also keep users other than root from sending to the VXLAN port.
 
 use core::ptr::{read_volatile, write_volatile};
 
 use aya_ebpf::Global;
 use aya_ebpf::bindings::{BPF_F_CURRENT_NETNS, bpf_sock_tuple};
 use aya_ebpf::helpers::{
-    bpf_get_netns_cookie, bpf_set_retval, bpf_sk_lookup_tcp, bpf_sk_lookup_udp, bpf_sk_release,
+    bpf_get_current_uid_gid, bpf_get_netns_cookie, bpf_set_retval, bpf_sk_lookup_tcp, bpf_sk_lookup_udp,
+    bpf_sk_release,
 };
 use aya_ebpf::macros::cgroup_sock_addr;
 use aya_ebpf::programs::SockAddrContext;
 use skep_ebpf_common::flow_state::TCP;
 use skep_ebpf_common::{Address, GUARD_MARK, LocalAddressValue, PublishedKey, published};
+use skep_ebpf_programs::headers::UDP;
 use skep_ebpf_programs::host_socket_rules::{self, Node};
 
-use crate::maps::{LOCAL_ADDRESSES, ORIGINAL_DST, PUBLISHED, is_host_placeholder, mesh_address_be};
+use crate::maps::{
+    LOCAL_ADDRESSES, ORIGINAL_DST, PUBLISHED, data_port_be, is_host_placeholder, mesh_address_be,
+};
 
 /// The cookie that identifies the node's network namespace (SO_NETNS_COOKIE).
 #[unsafe(no_mangle)]
@@ -29,6 +35,7 @@ static NODE_COOKIE: Global<u64> = Global::new(0);
 const PROCEED: i32 = 1;
 const REFUSE: i32 = 0;
 const EADDRINUSE: i32 = 98;
+const ROOT_UID: u32 = 0;
 
 /// The sizes of `struct bpf_sock_tuple`. The helpers infer the address family from the size.
 const TUPLE_V4: u32 = 12;
@@ -181,6 +188,29 @@ impl Node for Socket<'_> {
     }
 }
 
+/// Whether a user other than root addresses the VXLAN port. The datagram would have the node's address, so
+/// its receiver would trust the packet inside. The port is closed at every address, for the reason that
+/// `node_ports.rs` gives.
+///
+/// The helper returns the user's id in the initial user namespace, so the root of another one is not trusted.
+/// The kernel's own VXLAN packets pass no socket hook.
+#[inline(always)]
+fn is_forged_vxlan(context: &SockAddrContext) -> bool {
+    let socket = Socket(context);
+    socket.port_be() == data_port_be()
+        && socket.protocol() == u16::from(UDP)
+        && socket.is_in_node_namespace()
+        && bpf_get_current_uid_gid() as u32 != ROOT_UID
+}
+
+#[inline(always)]
+fn connect(context: &SockAddrContext, family: Family) -> i32 {
+    if is_forged_vxlan(context) {
+        return REFUSE;
+    }
+    dial(context, family)
+}
+
 #[inline(always)]
 fn dial(context: &SockAddrContext, family: Family) -> i32 {
     let mut socket = Socket(context);
@@ -212,7 +242,11 @@ fn dial(context: &SockAddrContext, family: Family) -> i32 {
 /// this hook for a connected socket if it is an IPv6 socket, or if the call names the destination.
 #[inline(always)]
 fn send(context: &SockAddrContext, family: Family) -> i32 {
-    if Socket(context).is_connected_to_destination() {
+    if is_forged_vxlan(context) {
+        return REFUSE;
+    }
+    // Only connect(2) can redirect an IPv6 destination, such as ::1, to IPv4.
+    if matches!(family, Family::V6) || Socket(context).is_connected_to_destination() {
         return PROCEED;
     }
     dial(context, family)
@@ -266,16 +300,16 @@ macro_rules! program {
     };
 }
 
-program!(socket_connect4, connect4, dial, V4);
+program!(socket_connect4, connect4, connect, V4);
 program!(
     /// Handles IPv6 sockets, including IPv4-mapped destinations.
-    socket_connect6, connect6, dial, V6
+    socket_connect6, connect6, connect, V6
 );
 program!(
-    /// Handles `sendmsg` to IPv4 addresses, including IPv4-mapped ones. There is no `sendmsg6` program,
-    /// because only connect(2) can redirect ::1 to IPv4.
+    /// Handles `sendmsg` to IPv4 addresses, including IPv4-mapped ones.
     socket_sendmsg4, sendmsg4, send, V4
 );
+program!(socket_sendmsg6, sendmsg6, send, V6);
 program!(socket_recvmsg4, recvmsg4, restore_peer, V4);
 program!(socket_recvmsg6, recvmsg6, restore_peer, V6);
 program!(socket_getpeername4, getpeername4, restore_peer, V4);
