@@ -17,6 +17,7 @@ mod flow_history;
 mod flow_monitor;
 mod flow_table_pressure;
 mod forged_packets;
+mod forger;
 mod fuzz;
 mod gwbridge;
 mod host_sockets;
