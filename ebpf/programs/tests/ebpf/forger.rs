@@ -98,20 +98,20 @@ pub struct Forger<'a> {
 }
 
 impl Forger<'_> {
-    fn run(&mut self, program: Program, ifindex: u32, bytes: &[u8]) -> Verdict {
+    fn run(&mut self, program: Program, ifindex: u32, bytes: &[u8]) -> TestOutcome {
         let packet = TestPacket {
             bytes,
             ifindex,
             segment_size: 0,
             repeat: 1,
         };
-        self.datapath.test_run(program, &packet).expect("run").verdict
+        self.datapath.test_run(program, &packet).expect("run")
     }
 
     /// Sends a packet with a client's address. Returns whether it reaches the task.
     pub fn client(&mut self, client: SocketAddr, kind: Kind) -> bool {
         let bytes = frame([2, 0xbb, 0, 0, 0, 1], client, node(client.is_ipv6()), kind);
-        let verdict = self.run(Program::Uplink, self.uplink, &bytes);
+        let verdict = self.run(Program::Uplink, self.uplink, &bytes).verdict;
         matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == self.veths[0])
     }
 
@@ -122,15 +122,24 @@ impl Forger<'_> {
             SocketAddr::V6(_) => TASK_V6.into(),
         };
         let bytes = frame(mac(ingress(10)), (task, 80).into(), client, kind);
-        let verdict = self.run(Program::Container, self.veths[0], &bytes);
+        let verdict = self.run(Program::Container, self.veths[0], &bytes).verdict;
         matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == self.uplink)
     }
 
     /// Sends a packet of the client container from this port. Returns whether it goes to the task.
     pub fn container(&mut self, port: u16, to: Ipv4Addr, kind: Kind) -> bool {
         let bytes = frame(mac(app(9)), (app(9), port).into(), (to, 80).into(), kind);
-        let verdict = self.run(Program::Container, self.veths[2], &bytes);
+        let verdict = self.run(Program::Container, self.veths[2], &bytes).verdict;
         matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == self.veths[1])
+    }
+
+    /// Sends the task's reply to this port of the client container. Returns the source that the client sees.
+    pub fn reply_to_container(&mut self, port: u16, kind: Kind) -> Ipv4Addr {
+        let bytes = frame(mac(app(10)), (app(10), 80).into(), (app(9), port).into(), kind);
+        let TestOutcome { verdict, bytes, .. } = self.run(Program::Container, self.veths[1], &bytes);
+        let is_delivered = matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == self.veths[2]);
+        assert!(is_delivered, "{verdict:?}");
+        Ipv4Addr::new(bytes[26], bytes[27], bytes[28], bytes[29])
     }
 
     /// Sends a client's SYN, twice if necessary, and the task's SYN-ACK.

@@ -6,8 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 
 use skep_ebpf_loader::*;
 
+use crate::forger::{self, Forger, Kind, TASK_ISN, forge};
 use crate::lab::Lab;
-use crate::workloads::{APP, IO_TIMEOUT, connect_from};
+use crate::packets::{ACK, FIN, RST, SYN};
+use crate::workloads::{APP, IO_TIMEOUT, app, connect_from};
 
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 2);
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 10);
@@ -123,6 +125,60 @@ fn connections_to_a_vip_and_its_task_stay_distinct() {
             }
         }
     }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Side {
+    Client,
+    Task,
+}
+
+/// Opens a connection, and ends it with these segments.
+fn open_and_close(forger: &mut Forger<'_>, port: u16, to: Ipv4Addr, end: &[(Side, u8)]) {
+    assert!(forger.container(port, to, Kind::Tcp(SYN, 0, 0)));
+    assert_eq!(
+        forger.reply_to_container(port, Kind::Tcp(SYN | ACK, TASK_ISN, 1)),
+        to
+    );
+    for &(side, flags) in [(Side::Client, ACK)].iter().chain(end) {
+        match side {
+            Side::Client => assert!(forger.container(port, to, Kind::Tcp(flags, 1, TASK_ISN + 1))),
+            Side::Task => assert_eq!(
+                forger.reply_to_container(port, Kind::Tcp(flags, TASK_ISN + 1, 1)),
+                to
+            ),
+        }
+    }
+}
+
+/// A socket in TIME_WAIT may respond to a SYN with a bare ACK. The client then retransmits the SYN at once,
+/// but only if the ACK comes from the address that it dialed. Otherwise the client waits for a second.
+#[test]
+fn the_response_to_a_syn_ignores_a_closed_connection_to_the_other_address() {
+    use Side::{Client, Task};
+    let ends: [&[(Side, u8)]; 4] = [
+        &[(Task, FIN | ACK), (Client, FIN | ACK), (Task, ACK)],
+        &[(Client, FIN | ACK), (Task, FIN | ACK), (Client, ACK)],
+        &[(Task, RST)],
+        &[(Client, RST)],
+    ];
+    let mut misdirected = Vec::new();
+    forge(&mut forger::lab(8192), |forger| {
+        let mut port = 40_000;
+        for [first, second] in [[forger::VIP, app(10)], [app(10), forger::VIP]] {
+            for end in ends {
+                for response in [ACK, RST | ACK, SYN | ACK] {
+                    port += 1;
+                    open_and_close(forger, port, first, end);
+                    assert!(forger.container(port, second, Kind::Tcp(SYN, 1 << 30, 0)));
+                    if forger.reply_to_container(port, Kind::Tcp(response, TASK_ISN + 2, 2)) != second {
+                        misdirected.push(format!("{first}, {end:?}, {second}, flags {response}"));
+                    }
+                }
+            }
+        }
+    });
+    assert!(misdirected.is_empty(), "{misdirected:#?}");
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! The container's kernel sees two destinations, so it may give both flows one source port. The task would
 //! see a single flow. The later TCP connection therefore gets a substitute client port:
 //!
-//! - A direct SYN finds the flow to the VIP in the flow table.
+//! - A direct SYN finds the flow to the VIP in the flow table. If that flow is closed, the SYN disables it
+//!   and keeps its port.
 //! - Direct connections have no flows. So a SYN to the VIP is sent as usual, and the task's response reveals
 //!   the collision (RFC 5961, section 4.2). The retransmitted SYN gets the substitute port.
 //!
@@ -152,9 +153,14 @@ fn classify<A: Family>(packet: &PacketScratch<A>) -> Search {
         return Search::Found;
     }
     // A direct connection with its real port needs no flow, so it collides only with flows to the same task.
-    let is_unrelated = packet.key.client_port_be == tuple.source_port_be
-        && A::of(&packet.key.server) != tuple.destination_be
-        && A::of(&flow.task) != tuple.destination_be;
+    let needs_no_flow = packet.key.client_port_be == tuple.source_port_be
+        && A::of(&packet.key.server) != tuple.destination_be;
+    let is_unrelated = needs_no_flow && A::of(&flow.task) != tuple.destination_be;
+    // The task's socket may be in TIME_WAIT, and respond to the SYN with a bare ACK. If the closed flow
+    // translated that ACK, the client would not see it, and would wait a second to retransmit the SYN.
+    if needs_no_flow && !is_unrelated && is_closed(flow) && packet.headers.opens() {
+        flow.task = Address::default();
+    }
     if is_unrelated || flow.task.is_none() || is_closed(flow) {
         Search::Free
     } else {
