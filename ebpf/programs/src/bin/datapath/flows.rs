@@ -204,19 +204,19 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
     packet.key.protocol == TCP || table.get_ptr(&packet.key).is_some()
 }
 
-/// Records a packet from the client. The flow may move to another table.
+/// Records a packet from the client. The flow may move to another table. Returns whether the packet completes
+/// the handshake of a client outside the swarm.
 #[inline(always)]
-pub fn touch_forward<A: Family>(packet: &PacketScratch<A>, found: Found) {
+pub fn touch_forward<A: Family>(packet: &PacketScratch<A>, found: Found) -> bool {
     if packet.headers.form == FORM_ERROR {
-        return;
+        return false;
     }
     if found.half_open && packet.headers.protocol != TCP && found.value.last_seen_s != packet.now_s {
         found.value.forward |= SUSTAINED;
     }
     update_last_seen(packet, found.value);
-    if found.half_open || is_control(packet.headers.tcp_flags) {
-        handle_client_packet(packet, found.value, u32::from(found.half_open));
-    }
+    (found.half_open || is_control(packet.headers.tcp_flags))
+        && handle_client_packet(packet, found.value, u32::from(found.half_open)) != 0
 }
 
 /// Records a packet from the task. The flow may move to another table.
@@ -240,7 +240,8 @@ pub fn touch_reverse<A: Family>(packet: &PacketScratch<A>, found: Found) {
 }
 
 /// Updates a flow's state and table for a packet from the client. This slow path is a separate function, so
-/// that the verifier can merge its branches on return.
+/// that the verifier can merge its branches on return. Returns 1 if an outside client has completed its
+/// handshake.
 #[inline(never)]
 fn handle_client_packet<A: Family>(
     packet: &PacketScratch<A>,
@@ -250,10 +251,9 @@ fn handle_client_packet<A: Family>(
     // Only outside clients can spoof their address, and only routing mesh flows have such clients.
     let is_trusted = packet.key.kind != FLOW_MESH;
     let finishes = packet.headers.protocol == TCP && from_client(flow, &packet.headers.segment(), is_trusted);
-    if finishes && flow.origin == ORIGIN_UPLINK {
-        flood_protection::record_handshake(packet);
-    }
-    move_to_table(packet, flow, is_half_open)
+    let is_verified = finishes && flow.origin == ORIGIN_UPLINK;
+    move_to_table(packet, flow, is_half_open);
+    u32::from(is_verified)
 }
 
 /// Updates a flow's state and table for a TCP segment from the task. UDP responses skip this function, so

@@ -237,7 +237,9 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
             found.value.origin = scratch.mesh.origin as u8;
             found.value.flags = flags;
         }
-        flows::touch_forward(&scratch.packet, found);
+        if flows::touch_forward(&scratch.packet, found) {
+            flood_protection::record_handshake(&scratch.packet);
+        }
     }
     scratch.packet.to = Tuple {
         source_be: scratch.packet.headers.tuple.source_be,
