@@ -46,6 +46,8 @@ pub const SEEN: u8 = 1;
 pub const FIN: u8 = 2;
 /// `forward`/`reverse` bit: this side has sent a reset.
 pub const RST: u8 = 4;
+/// `forward` bit: a UDP flow to a published port exceeded its sender's quota when it began.
+pub const OVER_QUOTA: u8 = 8;
 /// `forward` bit: a FIN or reset from the client had a wrong sequence number. From then on, the client's FIN
 /// or reset is accepted only if its number equals `FlowValue::sequence`.
 pub const STRICT_SEQUENCE: u8 = 16;

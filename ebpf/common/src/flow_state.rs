@@ -1,11 +1,13 @@
 //! Decides when a TCP or UDP flow counts as established or closed, and when an idle flow expires. Also
-//! decides which table holds a flow before it is established.
+//! decides which table holds a flow.
 //!
 //! Anybody can forge a packet with an outside client's address. So an outside client's packet changes the
 //! flow's state only if it has a sequence number that a forger cannot know. A task's packets are always
 //! trusted, because the task's node has checked the sender.
 
-use crate::{FIN, FLOW_MESH, FlowValue, RST, SEEN, STRICT_SEQUENCE, UNVERIFIED_FIN, UNVERIFIED_RST};
+use crate::{
+    FIN, FLOW_COLLIDED, FLOW_MESH, FlowValue, RST, SEEN, STRICT_SEQUENCE, UNVERIFIED_FIN, UNVERIFIED_RST,
+};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -209,10 +211,40 @@ pub const fn is_open(value: &FlowValue) -> bool {
     is_established(value) && !is_closed(value)
 }
 
-/// The LRU tables for flows that are half-open, are closed, or do not fit into the established table. Each
-/// kind of flow has its own table, so that a flood of one kind cannot evict the others.
+/// The kind of table that holds a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HalfOpen {
+#[repr(u32)]
+pub enum Stage {
+    /// The flow waits for the end of its handshake, or for the first UDP response. Nothing evicts it before
+    /// it expires.
+    Waiting,
+    /// The flow is open. Only user space evicts it.
+    Established,
+    /// The connection is closed, or the UDP client has sent nothing since the response. These flows are in
+    /// LRU tables, which also take new flows while the table of waiting flows is full.
+    Finished,
+}
+
+impl Stage {
+    /// The stage of a flow after a TCP segment, or after a client's datagram.
+    #[inline(always)]
+    pub const fn next(self, value: &FlowValue) -> Self {
+        if is_open(value) {
+            return Self::Established;
+        }
+        // A collided flow waits for nothing, because its connection moves to another port.
+        let has_ended = is_closed(value) || value.flags & FLOW_COLLIDED != 0;
+        match self {
+            Self::Waiting if !has_ended => Self::Waiting,
+            _ => Self::Finished,
+        }
+    }
+}
+
+/// Selects the LRU table of a flow in [`Stage::Finished`]. Each class has its own table, so that a flood of
+/// one class cannot evict the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FlowClass {
     /// The table for TCP flows to published ports.
     Connections,
     /// The table for UDP flows to published ports.
@@ -221,7 +253,7 @@ pub enum HalfOpen {
     Vip,
 }
 
-impl HalfOpen {
+impl FlowClass {
     #[inline(always)]
     pub const fn of(kind: u8, protocol: u8) -> Self {
         if kind != FLOW_MESH {

@@ -17,10 +17,12 @@ pub enum Capacity {
     Flows,
     /// Enough for the routes to flows.
     Routes,
-    /// Enough for the half-open TCP flows to published ports.
-    HalfOpenTcp,
-    /// Enough for one other kind of half-open flows.
-    HalfOpenOther,
+    /// Enough for the waiting flows to published ports, or for those of containers.
+    Waiting,
+    /// Enough for the finished TCP flows to published ports.
+    FinishedTcp,
+    /// Enough for one other class of finished flows.
+    FinishedOther,
     /// The bytes of the ring buffer for `skep flows`.
     Samples,
 }

@@ -97,13 +97,16 @@ macro_rules! with_maps {
                 /// The number of routes that each node has announced. The programs count new routes, and user
                 /// space recounts periodically.
                 ROUTE_COUNTS: Array<u32>, Fixed(ROUTE_BUCKETS), Pinned;
-                /// Flows that are not established. See [`flow_state::HalfOpen`].
-                HALF_OPEN: LruHashMap<FlowKey, FlowValue>, HalfOpenTcp, Inherited;
-                HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Inherited;
-                /// The half-open UDP flows that exceed their sender's quota in `HALF_OPEN_UDP`. See
-                /// `UdpQuota` in the programs.
-                UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Inherited;
-                HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue>, HalfOpenOther, Inherited;
+                /// The flows in [`flow_state::Stage::Waiting`]. Those to published ports have their own table,
+                /// so that outside clients cannot take the space of containers.
+                WAITING_MESH: HashMap<FlowKey, FlowValue>, Waiting, Inherited;
+                WAITING_VIP: HashMap<FlowKey, FlowValue>, Waiting, Inherited;
+                /// The flows in [`flow_state::Stage::Finished`], by [`flow_state::FlowClass`].
+                FINISHED_TCP: LruHashMap<FlowKey, FlowValue>, FinishedTcp, Inherited;
+                FINISHED_UDP: LruHashMap<FlowKey, FlowValue>, FinishedOther, Inherited;
+                /// Replaces `FINISHED_UDP` for flows with [`OVER_QUOTA`]. See `UdpQuota` in the programs.
+                UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, FinishedOther, Inherited;
+                FINISHED_VIP: LruHashMap<FlowKey, FlowValue>, FinishedOther, Inherited;
                 FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Lru(8_192), Inherited;
                 /// The round-robin counters of the VIPs that local containers have called recently.
                 VIP_COUNTERS: LruHashMap<EndpointKey, u32>, Lru(4096), Unpinned;
@@ -226,10 +229,12 @@ mod tests {
             ("MULTICAST_QUERIES", (24, 8)),
             ("FLOWS", (44, 56)),
             ("ROUTES", (40, 12)),
-            ("HALF_OPEN", (44, 56)),
-            ("HALF_OPEN_UDP", (44, 56)),
+            ("WAITING_MESH", (44, 56)),
+            ("WAITING_VIP", (44, 56)),
+            ("FINISHED_TCP", (44, 56)),
+            ("FINISHED_UDP", (44, 56)),
             ("UDP_OVER_QUOTA", (44, 56)),
-            ("HALF_OPEN_VIP", (44, 56)),
+            ("FINISHED_VIP", (44, 56)),
             ("FRAGMENTS", (40, 4)),
             ("PORT_CLAIMS", (20, 28)),
             ("UDP_CLIENTS", (4, 8)),

@@ -46,7 +46,7 @@ pub struct DatapathConfig {
     pub probe_port: u16,
     /// The UDP port of the VXLAN device. Containers cannot reach it.
     pub data_path_port: u16,
-    /// The size of the table of established flows. The table of half-open flows is an eighth as large.
+    /// The size of the table of established flows. The sizes of the other flow tables follow from it.
     pub max_flows: u32,
 }
 
@@ -419,7 +419,10 @@ pub struct Counters {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FlowUsage {
     pub established: TableUsage,
-    pub half_open: TableUsage,
+    /// The flows that wait for the end of a handshake, or for a first response.
+    pub waiting: TableUsage,
+    /// Closed connections, answered UDP flows, and the waiting flows that did not fit into their table.
+    pub finished: TableUsage,
 }
 
 /// How full a table is.
@@ -437,7 +440,8 @@ pub struct FlowReport {
     pub established: u64,
     /// The capacity of the established table.
     pub limit: u32,
-    pub half_open: u64,
+    /// The number of waiting and finished flows.
+    pub others: u64,
     pub expired: u64,
     /// The number of established flows that were evicted because the table was full.
     pub evicted: u64,

@@ -107,7 +107,8 @@ fn node_metrics_match_golden() {
         usage: measure(),
         flows: Some(FlowUsage {
             established: table,
-            half_open: table,
+            waiting: table,
+            finished: table,
         }),
         violations: vec![skep_model::PolicyViolation {
             from: "blog".to_string(),

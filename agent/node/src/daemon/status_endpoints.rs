@@ -408,7 +408,8 @@ pub async fn flows(daemon: &Daemon) -> FlowTables {
         Ok(usage) => FlowTables {
             tables: vec![
                 row("established", usage.established),
-                row("half_open", usage.half_open),
+                row("waiting", usage.waiting),
+                row("finished", usage.finished),
             ],
             error: None,
         },

@@ -236,3 +236,22 @@ fn udp_flow_lives_longer_after_reply() {
     assert_eq!(lifetime_s(17, &value(SEEN, 0)), 30);
     assert_eq!(lifetime_s(17, &value(SEEN, SEEN)), 120);
 }
+
+#[test]
+fn a_flow_waits_until_it_opens_or_ends() {
+    use Stage::{Established, Finished, Waiting};
+    let collided = FlowValue {
+        flags: FLOW_COLLIDED,
+        ..value(0, 0)
+    };
+    for (flow, expected) in [
+        (replied(), [Waiting, Finished, Finished]),
+        (value(SEEN, SEEN), [Established; 3]),
+        (value(SEEN | FIN, SEEN | FIN), [Finished; 3]),
+        (value(0, RST), [Finished; 3]),
+        (collided, [Finished; 3]),
+    ] {
+        let next = [Waiting, Established, Finished].map(|stage| stage.next(&flow));
+        assert_eq!(next, expected, "{flow:?}");
+    }
+}

@@ -40,17 +40,17 @@ pub fn is_full(flows: usize, limit: usize) -> bool {
     flows >= limit - limit / 64
 }
 
-/// Selects flows to evict. The goal is space for the `waiting` flows, plus a sixteenth of the table.
-pub fn select_victims(candidates: Vec<Candidate>, waiting: &[FlowKey], limit: usize) -> Vec<Candidate> {
+/// Selects flows to evict. The goal is space for the `pending` flows, plus a sixteenth of the table.
+pub fn select_victims(candidates: Vec<Candidate>, pending: &[FlowKey], limit: usize) -> Vec<Candidate> {
     let is_inside = |key: &FlowKey| key.kind != FLOW_MESH;
-    let shortfall = (candidates.len() + waiting.len() + limit / 16).saturating_sub(limit);
+    let shortfall = (candidates.len() + pending.len() + limit / 16).saturating_sub(limit);
     let free = limit.saturating_sub(candidates.len());
-    let waiting_inside = waiting.iter().filter(|key| is_inside(key)).count();
+    let pending_inside = pending.iter().filter(|key| is_inside(key)).count();
     let (inside, outside): (Vec<Candidate>, Vec<Candidate>) =
         candidates.into_iter().partition(|flow| is_inside(&flow.key));
-    let beyond_half = (outside.len() + waiting.len() - waiting_inside).saturating_sub(limit / 2);
+    let beyond_half = (outside.len() + pending.len() - pending_inside).saturating_sub(limit / 2);
     let mut evicted = rank_victims(outside, shortfall.min(beyond_half), limit);
-    let replaced = waiting_inside.saturating_sub(free + evicted.len());
+    let replaced = pending_inside.saturating_sub(free + evicted.len());
     evicted.extend(rank_victims(inside, replaced, limit));
     evicted
 }

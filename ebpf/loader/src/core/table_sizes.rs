@@ -4,9 +4,9 @@
 use skep_ebpf_common::map_spec::Capacity;
 
 /// The kernel memory per slot of the table of established flows, in bytes. It includes a share of the
-/// half-open tables. For 131,072 flows, Linux 6.18 reports 30.0 MB (`memlock`), of which 9.0 MB are
+/// other flow tables. For 131,072 flows, the kernel reports 31 MB (`memlock`), of which 10 MB are
 /// preallocated. The test `memory_per_flow_matches_estimate` checks this on the running kernel.
-pub const BYTES_PER_FLOW: u64 = 229;
+pub const BYTES_PER_FLOW: u64 = 237;
 /// The table size on the smallest nodes.
 pub const MIN_FLOWS: u32 = 131_072;
 const MAX_FLOWS: u32 = 1 << 23;
@@ -26,8 +26,9 @@ pub fn max_entries(capacity: Capacity, max_flows: u32, processors: usize) -> u32
         Capacity::Lru(entries) => lru_entries(entries, processors),
         Capacity::Flows => max_flows,
         Capacity::Routes => max_routes(max_flows),
-        Capacity::HalfOpenTcp => lru_entries(half_open_flows(max_flows), processors),
-        Capacity::HalfOpenOther => lru_entries(half_open_flows(max_flows / 2), processors),
+        Capacity::Waiting => waiting_flows(max_flows),
+        Capacity::FinishedTcp => lru_entries(finished_flows(max_flows), processors),
+        Capacity::FinishedOther => lru_entries(finished_flows(max_flows / 2), processors),
         Capacity::Samples => sample_buffer_size(processors),
     }
 }
@@ -41,9 +42,15 @@ fn lru_entries(entries: u32, processors: usize) -> u32 {
     entries.max(processors.saturating_mul(ENTRIES_PER_CPU))
 }
 
-/// The min size of the table of half-open TCP flows to published ports. The three other tables of half-open
+/// The size of each table of waiting flows. Only unanswered flows stay there for long, and the agent removes
+/// them after 30 to 40 s. So 32,768 entries are enough for 800 such flows per second.
+fn waiting_flows(max_flows: u32) -> u32 {
+    (max_flows / 4).clamp(1, 65_536)
+}
+
+/// The min size of the table of finished TCP flows to published ports. The three other tables of finished
 /// flows are half as large.
-pub fn half_open_flows(max_flows: u32) -> u32 {
+pub fn finished_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }
 
@@ -84,8 +91,8 @@ mod tests {
     fn lru_maps_grow_with_many_cpus() {
         for (capacity, small) in [
             (Capacity::Lru(2048), 2048),
-            (Capacity::HalfOpenTcp, 16_384),
-            (Capacity::HalfOpenOther, 8192),
+            (Capacity::FinishedTcp, 16_384),
+            (Capacity::FinishedOther, 8192),
         ] {
             let sizes = [1, 8, 128].map(|processors| max_entries(capacity, MIN_FLOWS, processors));
             assert_eq!(sizes, [small, small, 32_768], "{capacity:?}");

@@ -12,20 +12,39 @@ use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue, Setting, ma
 use super::{Datapath, DatapathError};
 use crate::core::flow_eviction::{self, Candidate};
 use crate::core::map_contents::address;
-use crate::io::flows::{FlowTable, HalfOpenTables};
+use crate::io::flows::{FlowTable, usage};
 use crate::io::raw_map::RawMap;
-use crate::tables::{FlowReport, FlowUsage, TableUsage};
+use crate::tables::{FlowReport, FlowUsage};
 
 /// Separate handles to the flow tables. Reading a full table is slow, so it can run on a blocking thread
 /// without delaying [`Datapath::sync`].
 #[derive(Debug)]
 pub struct FlowTables {
     pub(super) established: FlowTable,
-    pub(super) half_open: HalfOpenTables,
+    waiting: [FlowTable; 2],
+    finished: [FlowTable; 4],
     settings: RawMap<u32, u32>,
 }
 
 impl FlowTables {
+    /// The tables of waiting flows, and then those of finished flows.
+    pub(super) fn others(&self) -> impl Iterator<Item = &FlowTable> {
+        self.waiting.iter().chain(&self.finished)
+    }
+
+    /// Looks up a flow in all tables. The established table is last, because open flows move there.
+    pub(super) fn get(&self, key: &FlowKey) -> Result<Option<FlowValue>, DatapathError> {
+        let tables = self.others().chain([&self.established]);
+        let mut found = tables.filter_map(|table| table.get(key).transpose());
+        Ok(found.next().transpose()?)
+    }
+
+    /// The LRU table that takes a flow between containers if no other table has space.
+    pub(super) fn container_overflow(&self) -> &FlowTable {
+        let [.., finished_vip] = &self.finished;
+        finished_vip
+    }
+
     /// Counts this node's established flows to a task. These are the flows from local clients through a
     /// virtual IP and, if the task is local, its routing mesh flows.
     ///
@@ -46,7 +65,7 @@ impl FlowTables {
     }
 
     /// Whether a flow recently failed to fit into the table of established flows. If so, [`Self::collect`]
-    /// should run soon: until then the flow stays in a half-open table, where a flood can evict it.
+    /// should run soon: until then the flow may be in an LRU table, where a flood can evict it.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -72,31 +91,32 @@ impl FlowTables {
         };
         // Collect the open TCP flows that did not fit into the established table, to move them there below.
         // UDP flows are left out, because the eBPF programs move them when the client sends its next packet.
-        let mut waiting = Vec::new();
-        for table in &self.half_open.0 {
+        let mut pending = Vec::new();
+        for table in self.others() {
             let (left, expired) = expire(table, now_s, |key, value| {
                 if key.protocol == TCP && is_open(value) {
-                    waiting.push(*key);
+                    pending.push((*key, table));
                 }
             })?;
-            report.half_open += left;
+            report.others += left;
             report.expired += expired;
         }
-        if flow_eviction::is_full(established as usize + waiting.len(), report.limit as usize) {
-            report.evicted = self.evict(&waiting, now_s)?;
+        if flow_eviction::is_full(established as usize + pending.len(), report.limit as usize) {
+            let keys = Vec::from_iter(pending.iter().map(|(key, _)| *key));
+            report.evicted = self.evict(&keys, now_s)?;
             report.established = established.saturating_sub(report.evicted);
         }
-        waiting.sort_by_key(|key| key.kind == FLOW_MESH);
-        for key in &waiting {
-            let moved = u64::from(self.half_open.table_for(key).promote(key, &self.established)?);
+        pending.sort_by_key(|(key, _)| key.kind == FLOW_MESH);
+        for (key, table) in &pending {
+            let moved = u64::from(table.promote(key, &self.established)?);
             report.established += moved;
-            report.half_open -= moved;
+            report.others -= moved;
         }
         Ok(report)
     }
 
-    /// Evicts established flows to free space for the `waiting` flows. Returns how many were evicted.
-    fn evict(&self, waiting: &[FlowKey], now_s: u32) -> Result<u64, DatapathError> {
+    /// Evicts established flows to free space for the `pending` flows. Returns how many were evicted.
+    fn evict(&self, pending: &[FlowKey], now_s: u32) -> Result<u64, DatapathError> {
         let mut candidates = Vec::new();
         self.established.walk(|key, value| {
             let idle_s = now_s.saturating_sub(value.last_seen_s);
@@ -109,7 +129,7 @@ impl FlowTables {
         })?;
         let mut evicted = 0;
         let limit = self.established.max_entries() as usize;
-        for flow in flow_eviction::select_victims(candidates, waiting, limit) {
+        for flow in flow_eviction::select_victims(candidates, pending, limit) {
             // Keep a flow that has become active since the scan.
             let is_idle = |value: &FlowValue| now_s.saturating_sub(value.last_seen_s) >= flow.idle_s / 2;
             evicted += u64::from(self.established.remove_if(&flow.key, is_idle)?);
@@ -122,16 +142,10 @@ impl FlowTables {
     /// # Errors
     /// When a flow table cannot be read.
     pub fn usage(&self) -> Result<FlowUsage, DatapathError> {
-        let mut half_open = TableUsage::default();
-        for table in &self.half_open.0 {
-            let usage = table.usage()?;
-            half_open.used += usage.used;
-            half_open.limit += usage.limit;
-            half_open.bytes += usage.bytes;
-        }
         Ok(FlowUsage {
-            established: self.established.usage()?,
-            half_open,
+            established: usage(std::slice::from_ref(&self.established))?,
+            waiting: usage(&self.waiting)?,
+            finished: usage(&self.finished)?,
         })
     }
 }
@@ -169,9 +183,16 @@ impl Datapath {
     /// # Errors
     /// When the pinned maps cannot be opened.
     pub fn flow_tables(&self) -> Result<FlowTables, DatapathError> {
+        let open = |map| FlowTable::open(&self.pins, map);
         Ok(FlowTables {
-            established: FlowTable::open(&self.pins, maps::FLOWS)?,
-            half_open: HalfOpenTables::open(&self.pins)?,
+            established: open(maps::FLOWS)?,
+            waiting: [open(maps::WAITING_MESH)?, open(maps::WAITING_VIP)?],
+            finished: [
+                open(maps::FINISHED_TCP)?,
+                open(maps::FINISHED_UDP)?,
+                open(maps::UDP_OVER_QUOTA)?,
+                open(maps::FINISHED_VIP)?,
+            ],
             settings: RawMap::open(&self.pins, maps::SETTINGS)?,
         })
     }

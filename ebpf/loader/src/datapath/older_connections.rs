@@ -54,9 +54,8 @@ impl Datapath {
                 continue;
             }
             let (key, value) = flow(vni, &connection, now_s);
-            let half_open = tables.half_open.table_for(&key);
-            if half_open.get(&key)?.is_none() && tables.established.add(&key, &value)? == AddOutcome::Full {
-                half_open.add(&key, &value)?;
+            if tables.get(&key)?.is_none() && tables.established.add(&key, &value)? == AddOutcome::Full {
+                tables.container_overflow().add(&key, &value)?;
             }
         }
         for key in own.iter().map(|ip| endpoint_key(vni, *ip)) {
@@ -81,10 +80,7 @@ impl Datapath {
         let task = self.maps.contents.endpoints.actual.get(&dialed);
         let vip = task.map(|task| task.vip).filter(|vip| !vip.is_none());
         for key in connection.vip_keys(vni, vip.unwrap_or(dialed.address)) {
-            let flow = match tables.established.get(&key)? {
-                None => tables.half_open.table_for(&key).get(&key)?,
-                flow => flow,
-            };
+            let flow = tables.get(&key)?;
             if let Some(translated) = flow.and_then(|flow| connection.translated(&key, &flow)) {
                 return Ok(translated);
             }

@@ -105,9 +105,9 @@ impl FlowRoutes {
     /// The active flows with their tasks' addresses, grouped by the dialed address and port.
     fn flows_by_port(&self) -> Result<BTreeMap<PublishedKey, Vec<(RouteKey, Address)>>, DatapathError> {
         let mut flows: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        // Read the half-open tables before the established table. Flows move in that direction, so a flow
+        // Read the established table last. Active flows move in that direction, so a flow
         // that moves during the scan is not missed.
-        for table in self.flows.half_open.0.iter().chain([&self.flows.established]) {
+        for table in self.flows.others().chain([&self.flows.established]) {
             table.walk(|key, value| {
                 if let Some(route) = route_key(&key, &value) {
                     let port = RouteKey {

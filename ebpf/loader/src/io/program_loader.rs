@@ -14,7 +14,7 @@ use skep_common::{FileError, chain};
 use skep_ebpf_common::{CONTAINER_V6, Config, HOST_V6, OVERLAY, OVERLAY_V6, UPLINK_V6, maps};
 
 use crate::core::btf_fallback::without_global_contexts;
-use crate::core::table_sizes::{half_open_flows, max_entries};
+use crate::core::table_sizes::{finished_flows, max_entries};
 use crate::io::netns_cookie::{self, CookieError};
 use crate::io::program_cache;
 
@@ -121,7 +121,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     check_programs()?;
     let gated = u32::from(source.gated);
     let cookie = netns_cookie::cookie()?;
-    let half_open = half_open_flows(source.max_flows);
+    let max_handshakes = finished_flows(source.max_flows);
     // `settings` is part of the program cache's key. It must cover everything that is set on the loader
     // below, except the number of CPUs, which only sizes new maps.
     let settings = format!("{:?}", (config, cookie, source.max_flows, gated));
@@ -133,7 +133,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     }
     configure_maps(&mut loader, source);
     loader
-        .override_global("HALF_OPEN_FLOWS", &half_open, true)
+        .override_global("MAX_HANDSHAKES", &max_handshakes, true)
         .override_global("ROUTE_QUOTA", &source.max_flows, true)
         .override_global("GATED", &gated, true)
         .override_global("NODE", &config.node, true)

@@ -20,7 +20,7 @@ use crate::workloads::{APP, INGRESS, ingress, published};
 
 /// The range of client ports that the packets cycle through.
 const PORTS: (u16, u16) = (1024, 65_023);
-/// The number of flows that are opened before they are established. They must fit into the table of half-open
+/// The number of flows that are opened before they are established. They must fit into the table of waiting
 /// flows.
 const OPENED: u16 = 4096;
 const RUNS: u32 = 400_000;

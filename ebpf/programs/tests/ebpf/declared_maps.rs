@@ -36,8 +36,9 @@ fn maps_are_pinned_and_sized_as_declared() {
             Capacity::Lru(entries) => min_lru.max(entries),
             Capacity::Flows => 65_536,
             Capacity::Routes => 131_072,
-            Capacity::HalfOpenTcp => min_lru.max(8192),
-            Capacity::HalfOpenOther => min_lru.max(4096),
+            Capacity::Waiting => 16_384,
+            Capacity::FinishedTcp => min_lru.max(8192),
+            Capacity::FinishedOther => min_lru.max(4096),
             Capacity::Samples => panic!("{} would outlive its reader", map.name),
         };
         assert_eq!(

@@ -136,7 +136,7 @@ fn client_that_fills_table_loses_own_flows_and_none_is_refused() {
     let report = tables.collect(now()).expect("collect");
     let evicted = MORE + LIMIT / 16;
     assert_eq!(
-        (report.evicted, report.established, report.half_open),
+        (report.evicted, report.established, report.others),
         (evicted as u64, (LIMIT - LIMIT / 16) as u64, 0)
     );
     assert_all_alive(&mut light_client);
@@ -199,7 +199,7 @@ fn only_unverified_clients_retransmit_during_flood() {
     let (mut lab, _listener, _pairs) = lab_in_use();
     let task = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     let limit = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
-    let limit = limit.half_open.limit;
+    let limit = limit.finished.limit;
     let uplink = lab.nodes[0].uplink;
     let [before, flooded, again, known] = lab.nodes[0].with(|datapath| {
         let mut send = |client, port| first_packet(datapath, uplink, client, port);
@@ -245,10 +245,10 @@ fn a_flood_of_first_packets_costs_no_established_flow_and_few_new_ones() {
     let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
     println!("{usage:?}");
     assert!(
-        sent > 4 * u64::from(usage.half_open.limit) as u32,
+        sent > 4 * u64::from(usage.finished.limit) as u32,
         "no flood: {sent}"
     );
-    assert!(usage.half_open.used <= u64::from(usage.half_open.limit));
+    assert!(usage.finished.used <= u64::from(usage.finished.limit));
     assert!(opened * 10 >= tried * 9, "{opened} of {tried}");
     assert!(lab.nodes[0].drops(DropReason::SynFlood) > u64::from(sent) / 2);
     assert_all_alive(&mut pairs);
@@ -299,15 +299,12 @@ fn idle_flow_lifetime_depends_on_state() {
         let (key, value) = flow(number, SEEN, reverse, stamp);
         (FlowKey { protocol: 17, ..key }, value)
     };
-    write(
-        &lab,
-        maps::HALF_OPEN,
-        [flow(2, 0, SEEN, stamp), flow(3, SEEN | FIN, SEEN | FIN, stamp)],
-    );
-    write(&lab, maps::HALF_OPEN_UDP, [udp(4, 0), udp(5, SEEN)]);
+    write(&lab, maps::WAITING_MESH, [flow(2, 0, SEEN, stamp), udp(4, 0)]);
+    write(&lab, maps::FINISHED_TCP, [flow(3, SEEN | FIN, SEEN | FIN, stamp)]);
+    write(&lab, maps::FINISHED_UDP, [udp(5, SEEN)]);
     let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
-    // Each case has a time, and the numbers of established and half-open flows that remain then.
-    for (later_s, established, half_open) in [
+    // Each case has a time, and the numbers of established and other flows that remain then.
+    for (later_s, established, others) in [
         (0, 2, 4),
         (31, 2, 2),
         (61, 2, 1),
@@ -320,8 +317,8 @@ fn idle_flow_lifetime_depends_on_state() {
             .collect(Duration::from_secs(now_s + later_s))
             .expect("collect");
         assert_eq!(
-            (report.established, report.half_open),
-            (established, half_open),
+            (report.established, report.others),
+            (established, others),
             "after {later_s} s"
         );
     }
@@ -342,12 +339,13 @@ fn memory_per_flow_matches_estimate() {
         (0..count).map(|number| flow(number, SEEN, SEEN, stamp)),
     );
     let full = tables.usage().expect("usage");
-    let bytes = full.established.bytes + full.half_open.bytes;
+    let total = |usage: FlowUsage| usage.established.bytes + usage.waiting.bytes + usage.finished.bytes;
+    let bytes = total(full);
     let each = bytes as f64 / f64::from(count);
     println!(
-        "{count} flows and {} half-open ones have {bytes} bytes: {each:.0} each; without a flow {}",
-        full.half_open.limit,
-        empty.established.bytes + empty.half_open.bytes
+        "{count} flows and {} finished ones have {bytes} bytes: {each:.0} each; without a flow {}",
+        full.finished.limit,
+        total(empty)
     );
     let estimate = BYTES_PER_FLOW as f64;
     assert!(
@@ -390,8 +388,8 @@ fn closed_flow_reopens_on_tuple_reuse() {
     }
     let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
     assert_eq!(
-        (usage.established.used, usage.half_open.used),
-        (0, 1),
+        (usage.established.used, usage.waiting.used, usage.finished.used),
+        (0, 0, 1),
         "{usage:?}"
     );
 }

@@ -13,7 +13,7 @@ use crate::packets::{ACK, FIN, RST, SYN};
 use crate::workloads::*;
 
 const LIMIT: u32 = 256;
-/// More flows than any table of half-open flows holds.
+/// More flows than any flow table holds.
 const FLOOD_FLOWS: u32 = 4096;
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -146,12 +146,16 @@ fn floods_evict_no_handshake_of_another_kind(forger: &mut Forger<'_>) {
 }
 
 /// A resolver or a proxy opens a flow for each query, and the task needs some time for each response.
+/// Unanswered datagrams have filled the table of waiting flows, so these flows share an LRU table.
 #[test]
 fn replied_udp_flows_are_evicted_before_pending_ones() {
-    /// An eighth of a table of half-open UDP flows.
+    /// An eighth of a table of finished UDP flows.
     const WAITING: u16 = 1024;
     let client = |number: u16| SocketAddr::from(([198, 51, 100, 7], 10_000 + number));
     let lost = forge(&mut lab(131_072), |forger| {
+        for client in (0..32_768).map(forged_client) {
+            assert!(forger.client(client, Kind::Udp));
+        }
         let is_lost = |number: &u16| {
             assert!(forger.client(client(*number), Kind::Udp));
             let replied = number.checked_sub(WAITING);

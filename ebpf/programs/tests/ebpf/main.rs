@@ -50,4 +50,5 @@ mod traffic_generator;
 mod udp_flood;
 mod verifier_limits;
 mod vip_balancing;
+mod waiting_flows;
 mod workloads;

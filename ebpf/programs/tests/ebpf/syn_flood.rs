@@ -173,7 +173,7 @@ fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
     );
     let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
     println!("{usage:?}");
-    assert!(sent > 4 * u64::from(usage.half_open.limit), "no flood: {sent}");
+    assert!(sent > 4 * u64::from(usage.finished.limit), "no flood: {sent}");
     assert!(opened.len() * 10 >= tried * 9, "{} of {tried}", opened.len());
     let dropped = lab.nodes[0].drops(DropReason::SynFlood);
     assert!(dropped > sent / 2, "{dropped} of {sent} were dropped");

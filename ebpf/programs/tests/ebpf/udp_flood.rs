@@ -13,7 +13,7 @@ use crate::workloads::*;
 /// The address of the sender that floods. The lab's client has it, too.
 const BUSY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 101);
 
-/// Opens many times more flows from [`BUSY`] than the tables of half-open flows hold. No task replies.
+/// Opens many times more flows from [`BUSY`] than the flow tables hold. No task replies.
 fn flood(lab: &mut Lab) {
     let uplink = lab.nodes[0].uplink;
     lab.nodes[0].with(|datapath| {
@@ -84,5 +84,5 @@ fn slow_first_reply_survives_flood_from_another_sender() {
     }
     let after = usage(&mut lab);
     assert_eq!(after.established.used, 200);
-    assert_eq!(after.half_open.used, before.half_open.used - 200);
+    assert_eq!(after.finished.used, before.finished.used - 200);
 }

@@ -218,7 +218,13 @@ fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
         );
     }
     let flows = facts.flows.iter();
-    let tables = flows.flat_map(|flows| [("established", flows.established), ("half_open", flows.half_open)]);
+    let tables = flows.flat_map(|flows| {
+        [
+            ("established", flows.established),
+            ("waiting", flows.waiting),
+            ("finished", flows.finished),
+        ]
+    });
     let tables: Vec<_> = tables.collect();
     let mut used = text.gauge(
         "skep_flows",

@@ -7,12 +7,12 @@ use skep_ebpf_common::{Address, SENDER_BUCKETS, SYN_BUCKETS};
 use skep_ebpf_programs::flood_detection::VerifiedClient;
 
 use crate::family::Family;
-use crate::maps::{HANDSHAKES, RECENT_SYNS, SYN_VERIFIED, UDP_QUOTAS, half_open_flows};
+use crate::maps::{HANDSHAKES, RECENT_SYNS, SYN_VERIFIED, UDP_QUOTAS, max_handshakes};
 use crate::scratch::PacketScratch;
 
 /// Counts a SYN from outside. Returns 1 if the SYN must be dropped because of a flood. A flood begins when
-/// there are more unfinished handshakes than the half-open table can hold. Beyond that number, their flows
-/// would evict each other anyway. `hash` is the hash of the SYN's flow.
+/// there are more unfinished handshakes in a second than `FINISHED_TCP` can hold. A flood fills the table of
+/// waiting flows, so its flows go there and would evict each other. `hash` is the hash of the SYN's flow.
 #[inline(never)]
 pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, hash: u32) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
@@ -22,7 +22,7 @@ pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, hash: u32) -> u32 {
         return 0;
     };
     // SAFETY, here and below: the values are plain integers that any CPU may write.
-    if !unsafe { &mut *handshakes }.begin(&mut scratch.handshakes, packet.now_s, half_open_flows()) {
+    if !unsafe { &mut *handshakes }.begin(&mut scratch.handshakes, packet.now_s, max_handshakes()) {
         return 0;
     }
     let (bucket, fingerprint) = bucket_of(&packet.headers.tuple.source_be.address());

@@ -1,32 +1,24 @@
-//! Tracks connections (flows) in the flow tables, and chooses the table for each flow. Also looks up the
-//! ports of IP fragments. `ebpf/common/src/flow_state.rs` defines the state changes.
+//! Tracks connections (flows) in the flow tables. Also looks up the ports of IP fragments.
+//! `ebpf/common/src/flow_state.rs` defines the state changes, and `flow_tables.rs` stores the flows.
 //! `ebpf/loader/src/core/flow_eviction.rs` chooses the flows to evict from a full table.
 
-use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
-use aya_ebpf::maps::LruHashMap;
-use skep_ebpf_common::flow_state::{
-    HalfOpen, TCP, from_client, from_task, is_control, is_open, needs_update,
-};
+use aya_ebpf::bindings::BPF_ANY;
+use skep_ebpf_common::flow_state::{Stage, TCP, from_client, from_task, is_control, needs_update};
 use skep_ebpf_common::{
-    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, PublishedValue, SEEN,
-    SUSTAINED, Setting,
+    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, OVER_QUOTA,
+    PublishedValue, SEEN, SUSTAINED,
 };
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
 use crate::family::Family;
-use crate::flood_protection;
-use crate::maps::{
-    FLOWS, FRAGMENTS, HALF_OPEN, HALF_OPEN_UDP, HALF_OPEN_VIP, PORT_SNAT_SEEN, SETTINGS, UDP_OVER_QUOTA,
-};
+use crate::maps::{FINISHED_TCP, FRAGMENTS, PORT_SNAT_SEEN};
 use crate::scratch::{NetworkScratch, PacketScratch};
-
-/// -EEXIST: the map already has the key (errno.h).
-const EXISTS: i32 = -17;
+use crate::{flood_protection, flow_tables};
 
 /// The result of a flow lookup.
 pub struct Found {
     pub value: &'static mut FlowValue,
-    half_open: bool,
+    stage: Stage,
 }
 
 #[inline(always)]
@@ -118,36 +110,19 @@ fn set_key<A: Family>(
 /// Looks up a flow. The caller passes `kind` as a constant, so that the verifier explores fewer paths.
 #[inline(always)]
 pub fn find(key: &FlowKey, kind: u8) -> Option<Found> {
-    let (pointer, half_open) = match FLOWS.get_ptr_mut(key) {
-        Some(pointer) => (pointer, false),
-        None => match half_open(kind, key.protocol).get_ptr_mut(key) {
-            Some(pointer) => (pointer, true),
-            None if has_quota(kind, key.protocol) => (UDP_OVER_QUOTA.get_ptr_mut(key)?, true),
-            None => return None,
-        },
+    let (pointer, stage) = if let Some(pointer) = flow_tables::lookup(key, kind, Stage::Established) {
+        (pointer, Stage::Established)
+    } else if let Some(pointer) = flow_tables::lookup(key, kind, Stage::Waiting) {
+        (pointer, Stage::Waiting)
+    } else {
+        (flow_tables::lookup(key, kind, Stage::Finished)?, Stage::Finished)
     };
     // SAFETY: the entry stays readable for this run even if it is removed meanwhile; fields are plain
     // numbers.
     Some(Found {
         value: unsafe { &mut *pointer },
-        half_open,
+        stage,
     })
-}
-
-#[inline(always)]
-fn half_open(kind: u8, protocol: u8) -> &'static LruHashMap<FlowKey, FlowValue> {
-    match HalfOpen::of(kind, protocol) {
-        HalfOpen::Connections => &HALF_OPEN,
-        HalfOpen::Datagrams => &HALF_OPEN_UDP,
-        HalfOpen::Vip => &HALF_OPEN_VIP,
-    }
-}
-
-/// Whether flows of this kind count against a per-sender quota. If so, a half-open flow may be in
-/// `UDP_OVER_QUOTA` instead of its usual table.
-#[inline(always)]
-fn has_quota(kind: u8, protocol: u8) -> bool {
-    HalfOpen::of(kind, protocol) == HalfOpen::Datagrams
 }
 
 /// Returns 1 if no mesh flow uses a substitute (SNAT) client port. This is a separate function, because the
@@ -177,31 +152,10 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
             *seen = 1;
         }
     }
-    if FLOWS.get_ptr_mut(&packet.key).is_some() && FLOWS.remove(&packet.key).is_err() {
-        return false;
+    if flow_tables::has_quota(kind, packet.key.protocol) && flood_protection::is_over_quota(packet) != 0 {
+        packet.value.forward |= OVER_QUOTA;
     }
-    let mut table = half_open(kind, packet.key.protocol);
-    if has_quota(kind, packet.key.protocol) {
-        // Remove any older flow with the same key from the other UDP table, because the new flow replaces it.
-        // Usually there is none.
-        if flood_protection::is_over_quota(packet) == 0 {
-            UDP_OVER_QUOTA.remove(&packet.key).unwrap_or(());
-        } else {
-            HALF_OPEN_UDP.remove(&packet.key).unwrap_or(());
-            table = &UDP_OVER_QUOTA;
-        }
-    }
-    if table
-        .insert(&packet.key, &packet.value, u64::from(BPF_ANY))
-        .is_err()
-    {
-        return false;
-    }
-    // Look up a new UDP flow once, to mark it as used. An LRU map prefers to evict entries that were never
-    // looked up (kernel/bpf/bpf_lru_list.c). Without the lookup, a UDP flow that awaits its response would be
-    // evicted before older, completed flows. TCP needs no lookup, because the task's kernel responds to a SYN
-    // immediately.
-    packet.key.protocol == TCP || table.get_ptr(&packet.key).is_some()
+    flow_tables::insert_new(&packet.key, kind, &packet.value)
 }
 
 /// Records a packet from the client. The flow may move to another table. Returns whether the packet completes
@@ -211,12 +165,13 @@ pub fn touch_forward<A: Family>(packet: &PacketScratch<A>, found: Found) -> bool
     if packet.headers.form == FORM_ERROR {
         return false;
     }
-    if found.half_open && packet.headers.protocol != TCP && found.value.last_seen_s != packet.now_s {
+    let is_established = found.stage == Stage::Established;
+    if !is_established && packet.headers.protocol != TCP && found.value.last_seen_s != packet.now_s {
         found.value.forward |= SUSTAINED;
     }
     update_last_seen(packet, found.value);
-    (found.half_open || is_control(packet.headers.tcp_flags))
-        && handle_client_packet(packet, found.value, u32::from(found.half_open)) != 0
+    (!is_established || is_control(packet.headers.tcp_flags))
+        && handle_client_packet(packet, found.value, found.stage) != 0
 }
 
 /// Records a packet from the task. The flow may move to another table.
@@ -227,15 +182,12 @@ pub fn touch_reverse<A: Family>(packet: &PacketScratch<A>, found: Found) {
         return;
     }
     update_last_seen(packet, found.value);
-    if headers.protocol != TCP {
-        if found.value.reverse != SEEN {
-            found.value.reverse = SEEN;
-        }
-    } else if found.half_open
-        || is_control(headers.tcp_flags)
-        || needs_update(found.value, headers.acknowledged)
+    // An established UDP flow has had a response, so a further one changes nothing.
+    if found.stage != Stage::Established
+        || headers.protocol == TCP
+            && (is_control(headers.tcp_flags) || needs_update(found.value, headers.acknowledged))
     {
-        handle_task_packet(packet, found.value, u32::from(found.half_open));
+        handle_task_packet(packet, found.value, found.stage);
     }
 }
 
@@ -243,71 +195,36 @@ pub fn touch_reverse<A: Family>(packet: &PacketScratch<A>, found: Found) {
 /// that the verifier can merge its branches on return. Returns 1 if an outside client has completed its
 /// handshake.
 #[inline(never)]
-fn handle_client_packet<A: Family>(
-    packet: &PacketScratch<A>,
-    flow: &mut FlowValue,
-    is_half_open: u32,
-) -> u32 {
+fn handle_client_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue, stage: Stage) -> u32 {
     // Only outside clients can spoof their address, and only routing mesh flows have such clients.
     let is_trusted = packet.key.kind != FLOW_MESH;
     let finishes = packet.headers.protocol == TCP && from_client(flow, &packet.headers.segment(), is_trusted);
     let is_verified = finishes && flow.origin == ORIGIN_UPLINK;
-    move_to_table(packet, flow, is_half_open);
+    flow_tables::move_flow(packet, flow, stage, stage.next(flow));
     u32::from(is_verified)
 }
 
-/// Updates a flow's state and table for a TCP segment from the task. UDP responses skip this function, so
-/// that a flow with just one request and one response stays in the half-open table.
+/// Updates a flow's state and table for a packet from the task.
 #[inline(never)]
-fn handle_task_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
-    from_task(flow, &packet.headers.segment());
-    move_to_table(packet, flow, is_half_open)
-}
-
-/// Moves a flow to the table that matches its state. A closed flow moves to a half-open (LRU) table, so that
-/// short connections cannot fill the established table. An open flow moves to the established table. If that
-/// table is full, the flow stays where it is until user space has evicted other flows.
-#[inline(never)]
-fn move_to_table<A: Family>(packet: &PacketScratch<A>, flow: &FlowValue, is_half_open: u32) -> u32 {
-    let key = &packet.key;
-    if is_open(flow) == (is_half_open == 0) {
-        return 0;
-    }
-    let table = half_open(key.kind, key.protocol);
-    // Errors of `remove` are ignored here and below, because another CPU may have removed the flow already.
-    if is_half_open == 0 {
-        if table.insert(key, flow, u64::from(BPF_ANY)).is_ok() {
-            FLOWS.remove(key).unwrap_or(());
+fn handle_task_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue, stage: Stage) -> u32 {
+    let next = if packet.headers.protocol == TCP {
+        from_task(flow, &packet.headers.segment());
+        stage.next(flow)
+    } else {
+        if flow.reverse != SEEN {
+            flow.reverse = SEEN;
         }
-        return 0;
-    }
-    match FLOWS.insert(key, flow, u64::from(BPF_NOEXIST)) {
-        Ok(()) | Err(EXISTS) => {
-            if table.remove(key).is_err() && has_quota(key.kind, key.protocol) {
-                UDP_OVER_QUOTA.remove(key).unwrap_or(());
-            }
-        }
-        Err(_) => record_pressure(packet.now_s),
-    }
-    0
+        // A flow with just one request and one response is not worth an entry among the established flows.
+        Stage::Finished
+    };
+    flow_tables::move_flow(packet, flow, stage, next)
 }
 
-#[inline(always)]
-fn record_pressure(now_s: u32) {
-    let slot = SETTINGS.get_ptr_mut(Setting::FlowPressure as u32);
-    // SAFETY: one number that any CPU may write.
-    if let Some(seen_s) = slot.map(|seen_s| unsafe { &mut *seen_s })
-        && *seen_s != now_s
-    {
-        *seen_s = now_s;
-    }
-}
-
-/// Removes a closed TCP flow of a published port. Closed flows are in the half-open table.
+/// Removes a closed TCP flow of a published port.
 #[inline(always)]
 pub fn remove_closed(key: &FlowKey) {
     // Another CPU may have removed it already.
-    HALF_OPEN.remove(key).unwrap_or(());
+    FINISHED_TCP.remove(key).unwrap_or(());
 }
 
 /// Updates the timestamp only if it has changed. The two directions run on different CPUs, so a write per

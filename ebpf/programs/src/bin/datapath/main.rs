@@ -20,6 +20,7 @@ mod flood_protection;
 mod flow_lookup;
 mod flow_monitor;
 mod flow_routes;
+mod flow_tables;
 mod flows;
 mod global_functions;
 mod gwbridge;

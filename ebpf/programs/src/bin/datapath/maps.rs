@@ -74,9 +74,9 @@ static DATA_PORT_BE: Global<u16> = Global::new(0);
 /// programs handle the packets until [`Setting::UpgradeGate`] is 1.
 #[unsafe(no_mangle)]
 static GATED: Global<u32> = Global::new(0);
-/// The min size of `HALF_OPEN`.
+/// The number of unfinished handshakes per second above which SYNs count as a flood.
 #[unsafe(no_mangle)]
-static HALF_OPEN_FLOWS: Global<u32> = Global::new(0);
+static MAX_HANDSHAKES: Global<u32> = Global::new(0);
 /// The max number of routes that one node may announce: half the size of `ROUTES`.
 #[unsafe(no_mangle)]
 static ROUTE_QUOTA: Global<u32> = Global::new(0);
@@ -104,7 +104,7 @@ constant!(control_port_be, CONTROL_PORT_BE, u16);
 constant!(probe_port_be, PROBE_PORT_BE, u16);
 constant!(data_port_be, DATA_PORT_BE, u16);
 constant!(gated, GATED, u32);
-constant!(half_open_flows, HALF_OPEN_FLOWS, u32);
+constant!(max_handshakes, MAX_HANDSHAKES, u32);
 constant!(route_quota, ROUTE_QUOTA, u32);
 constant!(host_mac, HOST_MAC, [u8; 6]);
 

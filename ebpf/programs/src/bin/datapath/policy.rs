@@ -136,7 +136,14 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
             mark_forbidden_reset(scratch);
         }
     }
-    if is_reply {
+    record_packet(scratch, found, u32::from(is_reply));
+    Verdict::UNDECIDED
+}
+
+/// Records an allowed packet in its flow. This is a separate function to save stack.
+#[inline(never)]
+fn record_packet<A: Family>(scratch: &Scratch<A>, found: flows::Found, is_reply: u32) {
+    if is_reply != 0 {
         flows::touch_reverse(&scratch.packet, found);
     } else {
         if found.value.pattern() != 0 || scratch.policy.path.receiver_be.is_none() {
@@ -144,7 +151,6 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
         }
         flows::touch_forward(&scratch.packet, found);
     }
-    Verdict::UNDECIDED
 }
 
 /// The generation that a flow stores with `decision`. An audited violation gets an outdated one, so that each

@@ -35,7 +35,7 @@ fn age_addresses(lab: &Lab) {
     change_values(lab, maps::RESOLVED, |address| {
         address.expires_s = address.expires_s.saturating_sub(PERIOD.as_secs() as u32);
     });
-    for table in [maps::FLOWS, maps::HALF_OPEN_VIP] {
+    for table in [maps::FLOWS, maps::WAITING_VIP, maps::FINISHED_VIP] {
         change_values(lab, table, |flow| {
             flow.last_seen_s = flow.last_seen_s.saturating_sub(1)
         });
