@@ -241,6 +241,25 @@ impl Stage {
     }
 }
 
+/// Finds a flow with a `lookup` in the tables of one stage.
+///
+/// Another CPU may move the flow meanwhile: it inserts the flow into one table, and then removes it from the
+/// other. A search that has passed the new table would miss the flow, and the connection would be reset. So
+/// the target of each move is searched after its source, which takes a second lookup of established flows.
+#[inline(always)]
+pub fn search<T>(mut lookup: impl FnMut(Stage) -> Option<T>) -> Option<(T, Stage)> {
+    if let Some(flow) = lookup(Stage::Established) {
+        return Some((flow, Stage::Established));
+    }
+    if let Some(flow) = lookup(Stage::Waiting) {
+        return Some((flow, Stage::Waiting));
+    }
+    if let Some(flow) = lookup(Stage::Finished) {
+        return Some((flow, Stage::Finished));
+    }
+    Some((lookup(Stage::Established)?, Stage::Established))
+}
+
 /// Selects the LRU table of a flow in [`Stage::Finished`]. Each class has its own table, so that a flood of
 /// one class cannot evict the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -255,3 +255,25 @@ fn a_flow_waits_until_it_opens_or_ends() {
         assert_eq!(next, expected, "{flow:?}");
     }
 }
+
+#[test]
+fn a_flow_is_found_whenever_it_moves() {
+    use Stage::{Established, Finished, Waiting};
+    for (from, to) in [
+        (Waiting, Established),
+        (Waiting, Finished),
+        (Established, Finished),
+        (Finished, Established),
+    ] {
+        for lookups_before_move in 0..5 {
+            let mut lookups = 0;
+            let found = search(|stage| {
+                let holder = if lookups < lookups_before_move { from } else { to };
+                lookups += 1;
+                (stage == holder).then_some(holder)
+            });
+            let is_found = found.is_some_and(|(holder, stage)| holder == stage);
+            assert!(is_found, "{from:?} to {to:?} after {lookups_before_move} lookups");
+        }
+    }
+}

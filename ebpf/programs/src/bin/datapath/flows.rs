@@ -3,7 +3,7 @@
 //! `ebpf/loader/src/core/flow_eviction.rs` chooses the flows to evict from a full table.
 
 use aya_ebpf::bindings::BPF_ANY;
-use skep_ebpf_common::flow_state::{Stage, TCP, from_client, from_task, is_control, needs_update};
+use skep_ebpf_common::flow_state::{Stage, TCP, from_client, from_task, is_control, needs_update, search};
 use skep_ebpf_common::{
     FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, OVER_QUOTA,
     PublishedValue, SEEN, SUSTAINED,
@@ -110,13 +110,10 @@ fn set_key<A: Family>(
 /// Looks up a flow. The caller passes `kind` as a constant, so that the verifier explores fewer paths.
 #[inline(always)]
 pub fn find(key: &FlowKey, kind: u8) -> Option<Found> {
-    let (pointer, stage) = if let Some(pointer) = flow_tables::lookup(key, kind, Stage::Established) {
-        (pointer, Stage::Established)
-    } else if let Some(pointer) = flow_tables::lookup(key, kind, Stage::Waiting) {
-        (pointer, Stage::Waiting)
-    } else {
-        (flow_tables::lookup(key, kind, Stage::Finished)?, Stage::Finished)
-    };
+    let (pointer, stage) = search(
+        #[inline(always)]
+        |stage| flow_tables::lookup(key, kind, stage),
+    )?;
     // SAFETY: the entry stays readable for this run even if it is removed meanwhile; fields are plain
     // numbers.
     Some(Found {
