@@ -36,10 +36,21 @@ pub fn flows(response: &FlowTables) -> String {
             row.used.to_string(),
             row.limit.to_string(),
             row.bytes.to_string(),
+            idle_time(&row.table).to_string(),
         ]
     });
-    let rows = render_table(&["TABLE", "USED", "LIMIT", "BYTES"], rows);
+    let rows = render_table(&["TABLE", "USED", "LIMIT", "BYTES", "KEPT WHILE IDLE"], rows);
     rows.or(response.error.clone()).unwrap_or_default()
+}
+
+/// How long a flow table keeps an idle flow. `ebpf/common/src/flow_state.rs` sets the times.
+fn idle_time(table: &str) -> &'static str {
+    match table {
+        "established" => "TCP 24 h, UDP 2 min",
+        "waiting" => "30 s",
+        "finished" => "TCP 1 min, UDP 2 min, or until newer flows evict it",
+        _ => "",
+    }
 }
 
 pub fn tunnel(response: &Tunnel) -> String {
@@ -270,7 +281,7 @@ mod tests {
             json!({"tables": [{"table": "established", "used": 7, "limit": 131_072, "bytes": 22_020_096}]});
         let shown = flows(&from_json(response));
         assert!(
-            shown.contains("established") && shown.contains("131072"),
+            shown.contains("established") && shown.contains("131072") && shown.contains("24 h"),
             "{shown}"
         );
         assert_eq!(
