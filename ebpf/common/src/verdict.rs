@@ -1,17 +1,40 @@
 //! What a program did with a packet (passed, redirected, dropped), as it records it in `skb->cb`. Tests and
 //! the packet sampler read these codes. `drop_reason.rs` lists the reasons for drops.
 
-/// The value of `cb[0]`: what happened to the packet.
+/// An index into `skb->cb`. The [`Outcome`] decides which of the other slots are valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CbSlot(usize);
+
+impl CbSlot {
+    pub const OUTCOME: Self = Self(0);
+    /// The [`Redirect`] of a redirected packet.
+    pub const REDIRECT: Self = Self(1);
+    /// The interface of a redirected packet, or of the reply to a dropped packet.
+    pub const IFINDEX: Self = Self(2);
+    /// The VNI of a packet for another node.
+    pub const VNI: Self = Self(3);
+    /// The outer IPv4 address of a packet for another node, in host order.
+    pub const REMOTE: Self = Self(4);
+    /// The [`crate::DropReason`] of a dropped packet.
+    pub const DROP_REASON: Self = Self(1);
+    /// 1 if a dropped packet was rewritten into a reply (RST, ICMP error) and sent back, and otherwise 0.
+    pub const IS_REPLIED: Self = Self(3);
+
+    #[inline(always)]
+    pub const fn index(self) -> usize {
+        self.0
+    }
+}
+
+/// What happened to the packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Outcome {
     /// The packet was passed to the node's stack.
     Passed = 1,
-    /// The packet was redirected. `cb[1]` is the [`Redirect`], `cb[2]` is the interface, `cb[3]` is the VNI,
-    /// and `cb[4]` is the outer IPv4 address (host order).
+    /// The packet was redirected.
     Redirected = 2,
-    /// The packet was dropped. `cb[1]` is the [`crate::DropReason`]. If a reply (RST, ICMP error) was sent,
-    /// `cb[2]` is the reply's interface.
+    /// The packet was dropped.
     Dropped = 3,
 }
 
@@ -28,7 +51,7 @@ impl Outcome {
     }
 }
 
-/// The value of `cb[1]` for a redirected packet: how it left.
+/// How a redirected packet left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum Redirect {
@@ -50,8 +73,18 @@ impl Redirect {
     }
 }
 
-/// The number of slots in the counter map. They count received, passed, redirected and dropped packets.
-pub const COUNTER_SLOTS: u32 = 4;
+/// A slot of the counter map: the packets that it counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub enum Counter {
+    Received,
+    Passed,
+    Redirected,
+    Dropped,
+}
+
+/// The number of slots in the counter map.
+pub const COUNTER_SLOTS: u32 = Counter::Dropped as u32 + 1;
 /// The number of slots in the drop map. There are more slots than reasons, so that a new reason needs no new
 /// map. It is a power of two, because the programs extract a reason with a mask.
 pub const DROP_SLOTS: u32 = 128;

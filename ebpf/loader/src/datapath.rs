@@ -38,7 +38,7 @@ use std::sync::Arc;
 
 use aya::Ebpf;
 use skep_common::{FileError, chain};
-use skep_ebpf_common::{COUNTER_SLOTS, Config, DROP_SLOTS, DropReason, LAYOUT};
+use skep_ebpf_common::{COUNTER_SLOTS, Config, Counter, DROP_SLOTS, DropReason, LAYOUT};
 
 use crate::core::contents_cache::ContentsCache;
 use crate::core::local_addresses::local_addresses;
@@ -322,12 +322,12 @@ impl Datapath {
     /// When the counters cannot be read.
     pub fn counters(&self) -> Result<Counters, DatapathError> {
         let counts = self.maps.counters.sums(COUNTER_SLOTS)?;
-        let at = |slot: usize| counts.get(slot).copied().unwrap_or(0);
+        let at = |slot: Counter| counts.get(slot as usize).copied().unwrap_or(0);
         Ok(Counters {
-            received: at(0),
-            passed: at(1),
-            redirected: at(2),
-            dropped: at(3),
+            received: at(Counter::Received),
+            passed: at(Counter::Passed),
+            redirected: at(Counter::Redirected),
+            dropped: at(Counter::Dropped),
         })
     }
 

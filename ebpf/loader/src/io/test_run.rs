@@ -8,7 +8,7 @@ use aya::programs::{ProgramError, SchedClassifier, TestRun, TestRunOptions};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use skep_common::chain;
-use skep_ebpf_common::{DropReason, Outcome, Redirect};
+use skep_ebpf_common::{CbSlot, DropReason, Outcome, Redirect};
 
 use crate::io::program_loader::{self, ObjectError, Program};
 
@@ -99,21 +99,23 @@ pub fn run(
             source,
         })?;
     bytes.truncate(result.data_size_out as usize);
-    let cb = |slot: usize| u32::from_ne_bytes(context_out[CB..].as_chunks::<4>().0[slot]);
+    let cb = |slot: CbSlot| u32::from_ne_bytes(context_out[CB..].as_chunks::<4>().0[slot.index()]);
     let invalid_verdict = || TestRunError::Verdict {
         program: name,
-        verdict: cb(0),
-        reason: cb(1),
+        verdict: cb(CbSlot::OUTCOME),
+        reason: cb(CbSlot::DROP_REASON),
     };
-    let verdict = match Outcome::from_number(cb(0)).ok_or_else(invalid_verdict)? {
+    let verdict = match Outcome::from_number(cb(CbSlot::OUTCOME)).ok_or_else(invalid_verdict)? {
         Outcome::Passed => Verdict::Pass,
         Outcome::Redirected => Verdict::Redirect {
-            how: Redirect::from_number(cb(1)).ok_or_else(invalid_verdict)?,
-            ifindex: cb(2),
-            vni: cb(3),
-            remote: cb(4),
+            how: Redirect::from_number(cb(CbSlot::REDIRECT)).ok_or_else(invalid_verdict)?,
+            ifindex: cb(CbSlot::IFINDEX),
+            vni: cb(CbSlot::VNI),
+            remote: cb(CbSlot::REMOTE),
         },
-        Outcome::Dropped => Verdict::Drop(DropReason::from_number(cb(1)).ok_or_else(invalid_verdict)?),
+        Outcome::Dropped => {
+            Verdict::Drop(DropReason::from_number(cb(CbSlot::DROP_REASON)).ok_or_else(invalid_verdict)?)
+        }
     };
     Ok(TestOutcome {
         verdict,

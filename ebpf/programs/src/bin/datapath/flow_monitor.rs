@@ -9,14 +9,13 @@
 use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{Address, Outcome, Sample};
+use skep_ebpf_common::{Address, CbSlot, Outcome, Sample};
 use skep_ebpf_programs::headers::{FORM_LATER_FRAGMENT, Headers, TCP};
 
 use crate::family::Family;
 use crate::maps::{SAMPLE_WINDOW, SAMPLERS, SAMPLES};
 use crate::scratch::{ReturnPath, Scratch};
 use crate::skb::Skb;
-use crate::verdict::REPLY_SENT;
 
 /// Tail-calls the sampling program. Returns if that program is not loaded.
 #[inline(always)]
@@ -59,7 +58,7 @@ fn run<A: Family>(context: &TcContext) -> i32 {
 #[inline(always)]
 pub fn action(skb: &Skb) -> i32 {
     match skb.outcome() {
-        Some(Outcome::Dropped) if skb.cb(3) == REPLY_SENT => TC_ACT_REDIRECT,
+        Some(Outcome::Dropped) if skb.cb(CbSlot::IS_REPLIED) != 0 => TC_ACT_REDIRECT,
         Some(Outcome::Dropped) => TC_ACT_SHOT,
         Some(Outcome::Redirected) => TC_ACT_REDIRECT,
         _ => TC_ACT_UNSPEC,
@@ -123,7 +122,11 @@ fn emit_sample<A: Family>(skb: &Skb, scratch: &Scratch<A>, weight: u32, is_dropp
         network: scratch.network.vni,
         ifindex: skb.ifindex(),
         packets: weight * skb.segments().max(1),
-        dropped: if is_dropped { skb.cb(1) as u8 } else { 0 },
+        dropped: if is_dropped {
+            skb.cb(CbSlot::DROP_REASON) as u8
+        } else {
+            0
+        },
         opens: u8::from(opens_connection(&scratch.packet.headers)),
         audited: audited(scratch),
         role: role(scratch),

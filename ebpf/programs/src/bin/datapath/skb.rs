@@ -13,7 +13,7 @@ use aya_ebpf::helpers::{
     bpf_csum_diff, bpf_l3_csum_replace, bpf_l4_csum_replace, bpf_skb_adjust_room, bpf_skb_change_head,
     bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_load_bytes, bpf_skb_store_bytes,
 };
-use skep_ebpf_common::{Address, Outcome, Redirect};
+use skep_ebpf_common::{Address, CbSlot, Outcome, Redirect};
 use skep_ebpf_programs::headers::ETHERTYPE_IPV6;
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 
@@ -92,31 +92,31 @@ impl Skb {
     }
 
     #[inline(always)]
-    pub fn cb(&self, slot: usize) -> u32 {
-        unsafe { (*self.0).cb[slot] }
+    pub fn cb(&self, slot: CbSlot) -> u32 {
+        unsafe { (*self.0).cb[slot.index()] }
     }
 
     #[inline(always)]
-    pub fn set_cb(&mut self, slot: usize, value: u32) {
-        unsafe { (*self.0).cb[slot] = value };
+    pub fn set_cb(&mut self, slot: CbSlot, value: u32) {
+        unsafe { (*self.0).cb[slot.index()] = value };
     }
 
     /// What the forwarding program has recorded with [`Self::set_outcome`].
     #[inline(always)]
     pub fn outcome(&self) -> Option<Outcome> {
-        Outcome::from_number(self.cb(0))
+        Outcome::from_number(self.cb(CbSlot::OUTCOME))
     }
 
     #[inline(always)]
     pub fn set_outcome(&mut self, outcome: Outcome) {
-        self.set_cb(0, outcome as u32);
+        self.set_cb(CbSlot::OUTCOME, outcome as u32);
     }
 
     /// Records how and through which interface the packet leaves.
     #[inline(always)]
     pub fn record_redirect(&mut self, how: Redirect, ifindex: u32) {
-        self.set_cb(1, how as u32);
-        self.set_cb(2, ifindex);
+        self.set_cb(CbSlot::REDIRECT, how as u32);
+        self.set_cb(CbSlot::IFINDEX, ifindex);
     }
 
     #[inline(always)]

@@ -5,7 +5,7 @@
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use aya_log_ebpf::info;
-use skep_ebpf_common::{Address, Outcome};
+use skep_ebpf_common::{Address, CbSlot, Outcome};
 
 use crate::family::Family;
 use crate::flow_monitor::{action, clear_sampled_fields};
@@ -73,15 +73,20 @@ fn log_verdict<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) 
         );
     }
     match skb.outcome() {
-        Some(Outcome::Dropped) => info!(context, "  dropped, reason {}, answered {}", skb.cb(1), skb.cb(3)),
+        Some(Outcome::Dropped) => info!(
+            context,
+            "  dropped, reason {}, answered {}",
+            skb.cb(CbSlot::DROP_REASON),
+            skb.cb(CbSlot::IS_REPLIED)
+        ),
         // The numbers are in `ebpf/common/src/verdict.rs`.
         Some(Outcome::Redirected) => info!(
             context,
             "  redirected, way {}, interface {}, VNI {}, node {:i}",
-            skb.cb(1),
-            skb.cb(2),
-            skb.cb(3),
-            skb.cb(4)
+            skb.cb(CbSlot::REDIRECT),
+            skb.cb(CbSlot::IFINDEX),
+            skb.cb(CbSlot::VNI),
+            skb.cb(CbSlot::REMOTE)
         ),
         _ => info!(context, "  left to the node's stack"),
     }

@@ -4,7 +4,7 @@
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer};
 use skep_ebpf_common::{
-    DropReason, EndpointKey, GATEWAY_MAC, MeshHeader, NodeValue, Redirect, UNREACHABLE_NODE,
+    CbSlot, DropReason, EndpointKey, GATEWAY_MAC, MeshHeader, NodeValue, Redirect, UNREACHABLE_NODE,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
@@ -197,8 +197,8 @@ pub fn to_remote_node(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
         // retry.
         return Verdict::drop(DropReason::NoTunnel);
     }
-    skb.set_cb(3, vni);
-    skb.set_cb(4, remote);
+    skb.set_cb(CbSlot::VNI, vni);
+    skb.set_cb(CbSlot::REMOTE, remote);
     Verdict::TO_TUNNEL
 }
 

@@ -3,7 +3,7 @@
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_set_tunnel_key;
-use skep_ebpf_common::{DropReason, is_tunnel_address};
+use skep_ebpf_common::{CbSlot, DropReason, is_tunnel_address};
 use skep_ebpf_programs::scalar::Scalar;
 use skep_ebpf_programs::verdict::Verdict;
 
@@ -32,8 +32,8 @@ extern "C" fn send_away(context: *mut __sk_buff) -> u32 {
 /// Transmits a packet to another node. Packets of encrypted networks always go through their VXLAN device.
 #[inline(always)]
 fn transmit(skb: &mut Skb) -> Verdict {
-    let vni = skb.cb(3);
-    let remote = skb.cb(4);
+    let vni = skb.cb(CbSlot::VNI);
+    let remote = skb.cb(CbSlot::REMOTE);
     if !is_tunnel_address(remote) {
         if remote >= IPV6_NODE {
             return over_ipv6(skb, vni, remote - IPV6_NODE);
