@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use skep_ebpf_loader::Hook;
+use skep_ebpf_loader::{Hook, MAX_FLOWS, MIN_FLOWS};
 use skep_model::api::setting::Setting;
 use skep_model::feature_level;
 use skep_process::logging::LogOptions;
@@ -44,6 +44,9 @@ pub struct Options {
     /// Whether this node keeps a history of who talked to whom
     #[arg(long, value_name = "BOOL", env = "SKEP_FLOW_HISTORY", action = clap::ArgAction::Set, default_value_t = true)]
     pub flow_history: bool,
+    /// Max number of established connections on this node, from its next reboot on
+    #[arg(long, value_name = "NUMBER", env = "SKEP_MAX_CONNECTIONS", value_parser = clap::value_parser!(u32).range(i64::from(MIN_FLOWS)..=i64::from(MAX_FLOWS)))]
+    pub max_connections: Option<u32>,
     /// Program that moves floating IPs through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
     #[arg(long, value_name = "COMMAND", env = "SKEP_FLOATING_IP_HOOK")]
     pub floating_ip_hook: Option<PathBuf>,

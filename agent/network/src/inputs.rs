@@ -33,8 +33,10 @@ pub struct NetworkConfig {
     pub data_path_port: u16,
     /// How the eBPF programs are attached to interfaces.
     pub hook: Hook,
-    /// This node's memory in bytes. It sets the size of the flow tables.
+    /// This node's memory in bytes. It sets the default size of the flow tables.
     pub memory: u64,
+    /// The max number of established connections, if the user has set it.
+    pub max_connections: Option<u32>,
     /// Whether packets between nodes may bypass the network stack.
     pub fast_path: bool,
     /// Whether new connections to the routing mesh pass the host's firewall.

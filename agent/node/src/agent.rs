@@ -95,6 +95,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         fast_path: options.fast_path,
         mesh_firewall: options.mesh_firewall,
         flow_history: options.flow_history,
+        max_connections: options.max_connections,
         floating_ip_hook: options.floating_ip_hook.clone(),
         newest_level: options.newest_level,
         settings: options.settings.into(),

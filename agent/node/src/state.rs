@@ -54,6 +54,8 @@ pub struct AgentContext {
     pub mesh_firewall: MeshFirewall,
     /// Whether the node keeps a history of flows.
     pub flow_history: bool,
+    /// The max number of established connections, if the user has set it.
+    pub max_connections: Option<u32>,
     /// The program that moves floating IPs through a cloud provider's API.
     pub floating_ip_hook: Option<PathBuf>,
     /// The newest feature level that this agent supports.

@@ -38,6 +38,7 @@ use std::sync::Arc;
 
 use aya::Ebpf;
 use skep_common::{FileError, chain};
+use skep_ebpf_common::maps::FLOWS;
 use skep_ebpf_common::{COUNTER_SLOTS, Config, Counter, DROP_SLOTS, DropReason, LAYOUT};
 
 use crate::core::contents_cache::ContentsCache;
@@ -165,7 +166,7 @@ impl Datapath {
     ///
     /// # Errors
     /// See [`Datapath::open`].
-    pub fn open_build(config: DatapathConfig, hook: Hook, build: Build) -> Result<Self, DatapathError> {
+    pub fn open_build(mut config: DatapathConfig, hook: Hook, build: Build) -> Result<Self, DatapathError> {
         bpffs::prepare(&config.pin_dir)?;
         let pins = config.pin_dir.join(format!("v{}", build.layout));
         bpffs::prepare(&pins)?;
@@ -174,6 +175,7 @@ impl Datapath {
         let constants = constants(&config)?;
         maps::check(&pins)?;
         maps::share(&older, &pins)?;
+        config.max_flows = effective_max_flows(config.max_flows, &pins)?;
         let source = source(build, &pins, config.max_flows, previous.is_some());
         let mut object = program_loader::load(&source, &constants).inspect_err(|_| discard(&pins))?;
         let maps = Maps::open(&mut object)?;
@@ -414,6 +416,19 @@ fn constants(config: &DatapathConfig) -> Result<Config, DatapathError> {
         probe_port_be: config.probe_port.to_be(),
         data_port_be: config.data_path_port.to_be(),
     })
+}
+
+/// A pinned map cannot be resized, and the programs' quotas must match the maps that they protect.
+fn effective_max_flows(requested: u32, pins: &Path) -> Result<u32, DatapathError> {
+    let effective = maps::pinned_capacity(&FLOWS.spec, pins)?.unwrap_or(requested);
+    if effective != requested {
+        tracing::info!(
+            effective,
+            requested,
+            "the table of connections keeps its size until the next reboot"
+        );
+    }
+    Ok(effective)
 }
 
 fn source(build: Build, pins: &Path, max_flows: u32, gated: bool) -> Source<'_> {

@@ -22,7 +22,7 @@ pub use self::core::link_local::link_local_address;
 pub use self::core::local_addresses::placeholders;
 pub use self::core::open_connections::OpenConnection;
 pub use self::core::policy::is_public;
-pub use self::core::table_sizes::{BYTES_PER_FLOW, max_flows};
+pub use self::core::table_sizes::{BYTES_PER_FLOW, MAX_FLOWS, MIN_FLOWS, max_flows};
 pub use crate::core::backend_rows;
 pub use datapath::{
     Build, Datapath, DatapathError, DirectLink, DirectPaths, DsrProbes, FlowRoutes, FlowSample, FlowTables,

@@ -46,7 +46,8 @@ pub struct DatapathConfig {
     pub probe_port: u16,
     /// The UDP port of the VXLAN device. Containers cannot reach it.
     pub data_path_port: u16,
-    /// The size of the table of established flows. The sizes of the other flow tables follow from it.
+    /// The size of the table of established flows. The sizes of the other flow tables follow from it. If
+    /// the table is already pinned, its size counts instead.
     pub max_flows: u32,
 }
 

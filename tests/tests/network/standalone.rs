@@ -75,6 +75,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Resu
         fast_path: true,
         mesh_firewall: skep_host::options::MeshFirewall::Auto,
         flow_history: true,
+        max_connections: None,
         floating_ip_hook: Some(PathBuf::from(super::floating_ip::HOOK)),
         // Only DNS over TLS for outside clients presents a certificate.
         identity: watch::Sender::default().subscribe(),

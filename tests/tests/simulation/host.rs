@@ -221,6 +221,7 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
         fast_path: true,
         mesh_firewall: skep_host::options::MeshFirewall::Auto,
         flow_history: true,
+        max_connections: None,
         floating_ip_hook: None,
         newest_level,
         settings: Arc::default(),

@@ -49,6 +49,7 @@ fn errors_include_line_number() {
     assert!(
         parse_error("newest-level = 99").contains("line 1: newest-level cannot be \"99\": 99 is not in 1..=")
     );
+    assert!(parse_error("max-connections = 1000").contains("1000 is not in 131072..=8388608"));
     assert!(parse_error("log = \"loud\"").contains("loud is not a log level"));
     assert!(parse_error("socket = [\"/a\"]").contains("must be a text in quotes, not a value of type array"));
     assert!(parse_error("[agent]\nattach = \"auto\"").contains("line 1: there are no sections"));
@@ -89,7 +90,7 @@ fn the_example_shows_the_defaults() {
         match setting.name.as_str() {
             // This default depends on the host.
             "docker-socket" => assert_eq!(entry.value, docker_socket::DEFAULT_SOCKET),
-            "floating-ip-hook" => assert_eq!(setting.value, None),
+            "floating-ip-hook" | "max-connections" => assert_eq!(setting.value, None),
             _ => assert_eq!(
                 setting.value.as_deref(),
                 Some(entry.value.as_str()),

@@ -157,6 +157,7 @@ fn config(
         fast_path: context.fast_path,
         mesh_firewall: context.mesh_firewall,
         flow_history: context.flow_history,
+        max_connections: context.max_connections,
         floating_ip_hook: context.floating_ip_hook.clone(),
         identity: identity.subscribe(),
     })

@@ -38,6 +38,7 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         fast_path: true,
         mesh_firewall: skep_host::options::MeshFirewall::Auto,
         flow_history: true,
+        max_connections: None,
         floating_ip_hook: None,
         newest_level: 1,
         settings: Arc::default(),

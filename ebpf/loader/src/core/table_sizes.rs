@@ -4,19 +4,23 @@
 use skep_ebpf_common::map_spec::Capacity;
 
 /// The kernel memory per slot of the table of established flows, in bytes. It includes a share of the
-/// other flow tables. For 131,072 flows, the kernel reports 31 MB (`memlock`), of which 10 MB are
+/// other flow tables. For 131,072 flows, that is 28 to 31 MB (`memlock`), depending on the kernel. 10 MB are
 /// preallocated. The test `memory_per_flow_matches_estimate` checks this on the running kernel.
 pub const BYTES_PER_FLOW: u64 = 237;
 /// The table size on the smallest nodes.
 pub const MIN_FLOWS: u32 = 131_072;
-const MAX_FLOWS: u32 = 1 << 23;
+/// The table size on the largest nodes, unless the user asks for more. Much of the tables' memory is in use
+/// even while they are empty.
+const MAX_DEFAULT_FLOWS: u32 = 1 << 19;
+/// The largest table size that the user may ask for.
+pub const MAX_FLOWS: u32 = 1 << 23;
 /// The flow tables may use 1/400 (0.25 %) of the node's memory.
 const MEMORY_DIVISOR: u64 = 400;
 
-/// Size of the table of established flows on a node with this many bytes of memory.
+/// The default size of the table of established flows on a node with this many bytes of memory.
 pub fn max_flows(memory: u64) -> u32 {
     let fitting = u32::try_from(memory / MEMORY_DIVISOR / BYTES_PER_FLOW).unwrap_or(u32::MAX);
-    fitting.clamp(MIN_FLOWS, MAX_FLOWS)
+    fitting.clamp(MIN_FLOWS, MAX_DEFAULT_FLOWS)
 }
 
 /// The size of a map on a node with this many established flows and CPUs.
@@ -84,7 +88,7 @@ mod tests {
         let large = max_flows(64 << 30);
         assert!(large > 3 * MIN_FLOWS, "{large}");
         assert!(u64::from(large) * BYTES_PER_FLOW <= (64 << 30) / 400);
-        assert_eq!(max_flows(u64::MAX), MAX_FLOWS);
+        assert_eq!([256 << 30, u64::MAX].map(max_flows), [524_288; 2]);
     }
 
     #[test]

@@ -56,6 +56,17 @@ pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
+/// The capacity of a map that is pinned in `pins`, or `None` if it is not there.
+pub fn pinned_capacity(map: &MapSpec, pins: &Path) -> Result<Option<u32>, MapsError> {
+    let map = map.name;
+    let path = pins.join(map);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let info = MapInfo::from_pin(path).map_err(|source| MapsError::Open { map, source })?;
+    Ok(Some(info.max_entries()))
+}
+
 /// The sizes of a key and of a value of the map that is pinned at `path`.
 fn entry_size(map: &MapSpec, path: &Path) -> Result<(u32, u32), MapsError> {
     let map = map.name;

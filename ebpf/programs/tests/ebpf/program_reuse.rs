@@ -63,3 +63,22 @@ fn another_build_constant_or_map_loads_all_programs() {
     assert_eq!(restart(&mut lab, remove_map), all);
     assert_eq!(restart(&mut lab, |_| {}), 0);
 }
+
+/// The programs' quotas derive from the number of flows, and must not outgrow the pinned maps.
+#[test]
+fn another_number_of_flows_waits_for_new_maps() {
+    let mut lab = lab(kernel_hook());
+    let limit = |lab: &mut Lab| {
+        let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage());
+        usage.expect("usage").established.limit
+    };
+    let before = limit(&mut lab);
+    assert_eq!(restart(&mut lab, |node| node.config.max_flows *= 2), 0);
+    assert_eq!(limit(&mut lab), before);
+
+    let node = &mut lab.nodes[0];
+    let datapath = node.datapath.take().expect("open");
+    node.space.run(|| datapath.close(true)).expect("close");
+    node.open();
+    assert_eq!(limit(&mut lab), 2 * before);
+}

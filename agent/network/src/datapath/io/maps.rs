@@ -216,7 +216,7 @@ fn load(config: &NetworkConfig, links: NodeLinks) -> Result<Datapath, DatapathEr
         control_port: CONTROL_PORT,
         probe_port: PROBE_PORT,
         data_path_port: config.data_path_port,
-        max_flows: max_flows(config.memory),
+        max_flows: config.max_connections.unwrap_or_else(|| max_flows(config.memory)),
     };
     block_in_place(|| Datapath::open(settings, config.hook))
 }
