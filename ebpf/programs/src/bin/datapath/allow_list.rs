@@ -9,7 +9,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::link_layer::is_secondary;
-use crate::maps::{ALLOWED, PEERS};
+use crate::maps::{ALLOWED, PEERS, ReadMap};
 
 /// Checks the client against the port's allow list, which has the number `set`. Runs on the entry node, for
 /// each packet to a port with such a list.
@@ -25,8 +25,7 @@ pub fn check<A: Family>(headers: &Headers<A>, set: u32, ifindex: u32) -> Verdict
     if ALLOWED.get(Key::new(AllowedKey::BITS, key)).is_some() {
         return Verdict::UNDECIDED;
     }
-    // SAFETY: only the entry's presence matters.
-    if unsafe { PEERS.get(address) }.is_some() && !is_secondary(ifindex) {
+    if PEERS.read(address).is_some() && !is_secondary(ifindex) {
         return Verdict::UNDECIDED;
     }
     reject(headers, DropReason::NotAllowed)

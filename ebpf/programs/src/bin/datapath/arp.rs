@@ -11,7 +11,7 @@ use skep_ebpf_programs::response::arp_reply;
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::maps::{
-    ACTIVE_NODES, ENDPOINTS, NETWORKS, OWN_ADDRESSES, SOURCES, is_host_placeholder, resolver_be,
+    ACTIVE_NODES, ENDPOINTS, NETWORKS, OWN_ADDRESSES, ReadMap, SOURCES, is_host_placeholder, resolver_be,
 };
 use crate::router_containers::{arp_mac, arp_sender};
 use crate::scratch::Scratch;
@@ -29,8 +29,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
         container: scratch.sender.container,
         address: Address::v4(arp_sender(scratch.network.vni, arp.sender_mac, arp.sender_be)),
     };
-    // SAFETY: the value consists of plain numbers.
-    let Some(source) = (unsafe { SOURCES.get(key) }) else {
+    let Some(source) = SOURCES.read(key) else {
         return Verdict::drop(DropReason::SpoofedArp);
     };
     let network = source.network;
@@ -64,10 +63,11 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
 /// Whether the address exists in the network. The resolver exists in every network.
 #[inline(always)]
 fn is_neighbour(network: u32, target_be: u32) -> bool {
-    // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
     target_be == resolver_be()
-        || unsafe { ENDPOINTS.get(endpoint_key(network, target_be)) }.is_some()
-        || unsafe { NETWORKS.get(network) }.is_some_and(|n| n.gateway == Address::v4(target_be))
+        || ENDPOINTS.read(endpoint_key(network, target_be)).is_some()
+        || NETWORKS
+            .read(network)
+            .is_some_and(|n| n.gateway == Address::v4(target_be))
 }
 
 /// Handles ARP from the node itself. Answers only for the link-local addresses that stand for published
@@ -97,8 +97,7 @@ pub fn from_uplink(skb: &mut Skb) -> Verdict {
     if !arp.request {
         return Verdict::PASS;
     }
-    // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
-    let Some(own) = (unsafe { OWN_ADDRESSES.get(Address::v4(arp.target_be)) }) else {
+    let Some(own) = OWN_ADDRESSES.read(Address::v4(arp.target_be)) else {
         return Verdict::PASS;
     };
     if own.flags & OWN_FLOATING_IP == 0 {
@@ -125,8 +124,9 @@ pub fn from_uplink(skb: &mut Skb) -> Verdict {
 /// Returns when this node's lease on a floating IP ends, or 0 if it has no lease.
 #[inline(always)]
 pub fn lease_end_ns<A: Ip>(address_be: A) -> u64 {
-    // SAFETY: the values are plain numbers, and user space replaces each value as a whole.
-    unsafe { ACTIVE_NODES.get(address_be.address()) }.map_or(0, |holder| holder.until_ns)
+    ACTIVE_NODES
+        .read(address_be.address())
+        .map_or(0, |holder| holder.until_ns)
 }
 
 /// Returns the current time, on the same clock as [`lease_end_ns`].
@@ -151,6 +151,5 @@ pub fn is_own_mac(container: u32, mac: [u8; 6], likely_be: u32) -> bool {
         container,
         address: Address::v4(address_be),
     };
-    // SAFETY: only the entry's presence matters.
-    unsafe { SOURCES.get(key) }.is_some()
+    SOURCES.read(key).is_some()
 }

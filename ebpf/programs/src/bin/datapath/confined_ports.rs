@@ -10,7 +10,7 @@ use skep_ebpf_programs::policy_decision::Decision;
 
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, PUBLISHED, RESTRICTED_PORTS};
+use crate::maps::{LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, PUBLISHED, RESTRICTED_PORTS, ReadMap};
 use crate::policy_rules::is_swarm_address;
 use crate::scratch::Scratch;
 
@@ -35,25 +35,26 @@ fn port_decision<A: Family>(scratch: &mut Scratch<A>) -> Decision {
         }
         key.address = Default::default();
         let key = &key;
-        // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-        let is_published = unsafe { PUBLISHED.get(key) }.is_some()
-            || unsafe { RESTRICTED_PORTS.get(key) }.is_some_and(|bits| *bits & HOST_MODE_PORT != 0);
+        let is_published = PUBLISHED.read(key).is_some()
+            || RESTRICTED_PORTS
+                .read(key)
+                .is_some_and(|bits| *bits & HOST_MODE_PORT != 0);
         return match is_published {
             true => Decision::violation(DropReason::ConfinedIpv6, is_audited),
             false => Decision::ALLOW,
         };
     }
-    let is_unconfirmed = unsafe { NODE_ADDRESSES.get(address) }.is_some_and(|value| *value != 0);
+    let is_unconfirmed = NODE_ADDRESSES.read(address).is_some_and(|value| *value != 0);
     // A worker may also report a floating IP, or an address that this node has too.
     if !is_unconfirmed
         || headers.destination_be == scratch.network.gateway_be
-        || unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
-        || unsafe { OWN_ADDRESSES.get(address) }.is_some()
+        || LOCAL_ADDRESSES.read(address).is_some()
+        || OWN_ADDRESSES.read(address).is_some()
     {
         return Decision::ALLOW;
     }
     key.address = Default::default();
-    match unsafe { PUBLISHED.get(key) } {
+    match PUBLISHED.read(key) {
         Some(_) => Decision::violation(DropReason::UnconfirmedAddress, is_audited),
         None => Decision::ALLOW,
     }

@@ -16,7 +16,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::{read_headers, translate};
-use crate::maps::{ENDPOINTS, INTERFACES, NETWORKS, OWN_ADDRESSES, SOURCES, resolver_be, setting};
+use crate::maps::{ENDPOINTS, INTERFACES, NETWORKS, OWN_ADDRESSES, ReadMap, SOURCES, resolver_be, setting};
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch, SenderScratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
@@ -57,8 +57,7 @@ pub fn run<A: Family>(
 /// Identifies and validates the sender. Sets the headers, the network and the sender in `scratch`.
 #[inline(never)]
 fn admit<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
-    // SAFETY, here and below: values are plain numbers that user space replaces as a whole.
-    let Some(interface) = (unsafe { INTERFACES.get(skb.ifindex() | A::KEY_BIT) }) else {
+    let Some(interface) = INTERFACES.read(skb.ifindex() | A::KEY_BIT) else {
         return Verdict::drop(A::unknown(skb.ifindex()));
     };
     scratch.sender.container = interface.container;
@@ -159,13 +158,13 @@ fn find_source<A: Family>(
         container: sender.container,
         address: headers.source_be.address(),
     };
-    let Some(source) = (unsafe { SOURCES.get(key) }) else {
+    let Some(source) = SOURCES.read(key) else {
         return false;
     };
     network.vni = source.network;
     sender.vip_be = A::of(&source.vip);
     sender.policy = source.policy;
-    let Some(settings) = (unsafe { NETWORKS.get(source.network | A::KEY_BIT) }) else {
+    let Some(settings) = NETWORKS.read(source.network | A::KEY_BIT) else {
         return false;
     };
     enter(network, headers, settings);
@@ -264,7 +263,7 @@ global! {
 #[inline(always)]
 fn has_route_from_host<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
     let headers = &scratch.packet.headers;
-    let own = unsafe { OWN_ADDRESSES.get(headers.destination_be.address()) };
+    let own = OWN_ADDRESSES.read(headers.destination_be.address());
     u32::from(
         own.is_some_and(|own| own.flags & OWN_FLOATING_IP == 0)
             && transmit::route(skb, headers.destination_be, headers.source_be) != 0,
@@ -273,15 +272,14 @@ fn has_route_from_host<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u3
 
 #[inline(always)]
 fn has_endpoint<A: Family>(network: u32, address_be: A) -> bool {
-    // SAFETY: only the entry's presence matters.
-    unsafe { ENDPOINTS.get(endpoint_key(network, address_be)) }.is_some()
+    ENDPOINTS.read(endpoint_key(network, address_be)).is_some()
 }
 
 /// Sends the packet to another address in the same network.
 #[inline(always)]
 fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let destination_be = scratch.packet.headers.destination_be;
-    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, destination_be)) }) else {
+    let Some(endpoint) = ENDPOINTS.read(endpoint_key(scratch.network.vni, destination_be)) else {
         return Verdict::drop(DropReason::NoSuchEndpoint);
     };
     let verdict = if endpoint.kind == ENDPOINT_VIP {

@@ -30,7 +30,7 @@ use crate::global_functions::global;
 use crate::link_layer::is_secondary;
 use crate::maps::{
     DIRECT_PATHS, DIRECT_SENDERS, DIRECT_SUBNETS, ENCAP_BUFFER, OUTER_HEADER, OWN_ADDRESSES, PROGRAMS,
-    host_ifindex, mesh_vni, setting,
+    ReadMap, host_ifindex, mesh_vni, setting,
 };
 use crate::scratch::Scratch;
 use crate::skb::Skb;
@@ -184,8 +184,7 @@ fn infer_headers<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
     let Ok(mac) = skb.load::<6>(6) else {
         return Verdict::UNDECIDED;
     };
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    let Some(sender) = (unsafe { DIRECT_SENDERS.get(mac_key(mac)) }) else {
+    let Some(sender) = DIRECT_SENDERS.read(mac_key(mac)) else {
         return Verdict::UNDECIDED;
     };
     let own_be = setting(Setting::OwnUnderlay);

@@ -13,7 +13,7 @@ use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
-use crate::maps::{OWN_ADDRESSES, node};
+use crate::maps::{OWN_ADDRESSES, ReadMap, node};
 use crate::scratch::{FROM_OUTSIDE, PortScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::{flows, mesh};
@@ -41,8 +41,7 @@ pub fn resume(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
         scratch.packet.headers.dont_fragment = 0;
     }
     skb.set_mark(0);
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    let Some(own) = (unsafe { OWN_ADDRESSES.get(Address::v4(scratch.packet.headers.destination_be)) }) else {
+    let Some(own) = OWN_ADDRESSES.read(Address::v4(scratch.packet.headers.destination_be)) else {
         return Verdict::drop(DropReason::HostToOverlay);
     };
     scratch.mesh.flow_flags = if own.flags & OWN_FLOATING_IP != 0 {

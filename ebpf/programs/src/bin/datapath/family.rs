@@ -12,7 +12,7 @@ use skep_ebpf_programs::multicast::unsupported_reason;
 use skep_ebpf_programs::neighbour::is_discovery;
 use skep_ebpf_programs::verdict::Verdict;
 
-use crate::maps::{INTERFACES, SCRATCH, SCRATCH_V6, is_host_placeholder};
+use crate::maps::{INTERFACES, ReadMap, SCRATCH, SCRATCH_V6, is_host_placeholder};
 use crate::scratch::Scratch;
 
 pub trait Family: Ip + 'static {
@@ -147,8 +147,7 @@ impl Family for Address {
     /// IPv4-only networks.
     #[inline(always)]
     fn unknown(ifindex: u32) -> DropReason {
-        // SAFETY: only the entry's presence matters.
-        if unsafe { INTERFACES.get(ifindex) }.is_some() {
+        if INTERFACES.read(ifindex).is_some() {
             DropReason::UnsupportedProtocol
         } else {
             DropReason::UnknownInterface

@@ -24,8 +24,8 @@ use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::maps::{
-    BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, OWN_ADDRESSES, PROGRAMS, data_port_be, mesh_vni,
-    mesh_vni_forwarded, setting,
+    BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, OWN_ADDRESSES, PROGRAMS, ReadMap, data_port_be,
+    mesh_vni, mesh_vni_forwarded, setting,
 };
 use crate::next_hop::Stream;
 use crate::scratch::{ENCAP_LEN, EncapBuffer};
@@ -187,8 +187,7 @@ fn clears_tunnel_gso() -> bool {
 /// Whether the endpoint has [`ENDPOINT_LEAF`]. This is a separate function to save stack.
 #[inline(never)]
 fn is_leaf(vni: u32, address_be: u32) -> bool {
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    let endpoint = unsafe { ENDPOINTS.get(endpoint_key(vni, address_be)) };
+    let endpoint = ENDPOINTS.read(endpoint_key(vni, address_be));
     endpoint.is_some_and(|endpoint| endpoint.flags & ENDPOINT_LEAF != 0)
 }
 

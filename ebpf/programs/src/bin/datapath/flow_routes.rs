@@ -18,7 +18,7 @@ use crate::backend_row;
 use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{PUBLISHED, ROUTE_COUNTS, ROUTES, mesh_vni, node, route_quota};
+use crate::maps::{PUBLISHED, ROUTE_COUNTS, ROUTES, ReadMap, mesh_vni, node, route_quota};
 use crate::scratch::{PortScratch, Scratch};
 use crate::skb::Skb;
 use crate::transmit::to_mesh_node;
@@ -36,8 +36,7 @@ pub fn find<A: Family>(key: &mut RouteKey, headers: &Headers<A>, port: &PortScra
         dedicated: u8::from(port.dedicated != 0),
         pad: 0,
     };
-    // SAFETY: the value consists of plain numbers.
-    unsafe { ROUTES.get(&*key) }.copied()
+    ROUTES.read(&*key).copied()
 }
 
 /// Removes the route that [`find`] returned.
@@ -95,8 +94,7 @@ global! {
 /// announcement is ignored, and the route is stored when the sender repeats it.
 #[inline(always)]
 fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
-    // SAFETY: the value consists of plain numbers.
-    let Some(published) = (unsafe { PUBLISHED.get(scratch.mesh.route.key.port()) }) else {
+    let Some(published) = PUBLISHED.read(scratch.mesh.route.key.port()) else {
         return 0;
     };
     scratch.port.published = *published;
@@ -107,8 +105,9 @@ fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     {
         return 0;
     }
-    // SAFETY: the value consists of plain numbers.
-    let is_known = unsafe { ROUTES.get(&scratch.mesh.route.key) }.is_some_and(|route| route.node == sender);
+    let is_known = ROUTES
+        .read(&scratch.mesh.route.key)
+        .is_some_and(|route| route.node == sender);
     if !is_known && !charge(sender) {
         return 1;
     }

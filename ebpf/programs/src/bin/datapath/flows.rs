@@ -11,7 +11,7 @@ use skep_ebpf_common::{
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
 use crate::family::Family;
-use crate::maps::{FINISHED_TCP, FRAGMENTS, PORT_SNAT_SEEN};
+use crate::maps::{FINISHED_TCP, FRAGMENTS, PORT_SNAT_SEEN, ReadMap};
 use crate::scratch::{NetworkScratch, PacketScratch};
 use crate::{flood_protection, flow_tables};
 
@@ -263,8 +263,7 @@ pub fn fragment_ports<A: Family>(packet: &mut PacketScratch<A>, network: &Networ
     set_fragment_key(packet, network.vni);
     let headers = &packet.headers;
     if headers.form == FORM_LATER_FRAGMENT {
-        // SAFETY: two plain numbers.
-        let Some(ports) = (unsafe { FRAGMENTS.get(&packet.fragment) }) else {
+        let Some(ports) = FRAGMENTS.read(&packet.fragment) else {
             return false;
         };
         packet.headers.tuple.source_port_be = ports.source_port_be;

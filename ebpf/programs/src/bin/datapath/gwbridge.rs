@@ -20,7 +20,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
-use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, control_port_be, host_ifindex};
+use crate::maps::{HOST_ALIASES, LOCAL_ADDRESSES, OWN_ADDRESSES, ReadMap, control_port_be, host_ifindex};
 use crate::policy;
 use crate::scratch::Scratch;
 use crate::skb::Skb;
@@ -167,8 +167,7 @@ fn rewrite<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> bool {
 
 #[inline(always)]
 fn entry_of<A: Family>(address_be: A) -> Option<&'static HostAliasValue> {
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    unsafe { HOST_ALIASES.get(address_be.address().to_v4()?) }
+    HOST_ALIASES.read(address_be.address().to_v4()?)
 }
 
 /// Whether the address belongs to the host. Floating IPs do not count, because they move to other nodes while
@@ -177,8 +176,10 @@ fn entry_of<A: Family>(address_be: A) -> Option<&'static HostAliasValue> {
 fn is_host<A: Family>(entry: &HostAliasValue, address_be: A) -> bool {
     let address = address_be.address();
     address_be == ip(entry.gateway_be)
-        || unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
-            && unsafe { OWN_ADDRESSES.get(address) }.is_none_or(|own| own.flags & OWN_FLOATING_IP == 0)
+        || LOCAL_ADDRESSES.read(address).is_some()
+            && OWN_ADDRESSES
+                .read(address)
+                .is_none_or(|own| own.flags & OWN_FLOATING_IP == 0)
 }
 
 #[inline(always)]

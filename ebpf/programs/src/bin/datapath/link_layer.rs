@@ -14,7 +14,7 @@ use skep_ebpf_common::{
 use skep_ebpf_programs::headers::ETHERTYPE_ARP;
 use skep_ebpf_programs::packet::Packet;
 
-use crate::maps::UPLINKS;
+use crate::maps::{ReadMap, UPLINKS};
 use crate::neighbour::is_solicitation;
 use crate::skb::Skb;
 
@@ -31,8 +31,7 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
     if skb.vlan_id() != 0 {
         return IGNORE;
     }
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    let Some(uplink) = (unsafe { UPLINKS.get(skb.ifindex()) }) else {
+    let Some(uplink) = UPLINKS.read(skb.ifindex()) else {
         return 0;
     };
     let is_bridged = uplink.flags & (UPLINK_BRIDGE | UPLINK_BRIDGE_PORT) != 0;
@@ -59,12 +58,16 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
 
 #[inline(always)]
 fn is_macvlan(mac: [u8; 6]) -> bool {
-    unsafe { UPLINKS.get(macvlan_key(mac)) }.is_some_and(|entry| mac_key(entry.bridge_mac) == mac_key(mac))
+    UPLINKS
+        .read(macvlan_key(mac))
+        .is_some_and(|entry| mac_key(entry.bridge_mac) == mac_key(mac))
 }
 
 #[inline(always)]
 pub fn is_secondary(ifindex: u32) -> bool {
-    unsafe { UPLINKS.get(ifindex) }.is_some_and(|uplink| uplink.flags & UPLINK_SECONDARY != 0)
+    UPLINKS
+        .read(ifindex)
+        .is_some_and(|uplink| uplink.flags & UPLINK_SECONDARY != 0)
 }
 
 /// Chooses the interface for a reply. `owner` is the interface with the dialed address. `routed` is the
@@ -75,7 +78,7 @@ pub fn is_secondary(ifindex: u32) -> bool {
 /// ISPs drop packets with another ISP's source address.
 #[inline(never)]
 pub fn reply_interface(owner: u32, routed: u32) -> u32 {
-    match unsafe { (UPLINKS.get(owner), UPLINKS.get(routed)) } {
+    match (UPLINKS.read(owner), UPLINKS.read(routed)) {
         (Some(one), Some(other)) if one.flags & other.flags & UPLINK_DEFAULT_ROUTE == 0 => routed,
         _ => owner,
     }

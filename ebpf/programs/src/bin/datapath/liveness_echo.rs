@@ -7,7 +7,7 @@ use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
-use crate::maps::{PEERS, probe_port_be};
+use crate::maps::{PEERS, ReadMap, probe_port_be};
 use crate::reject::swap_macs;
 use crate::skb::Skb;
 use crate::transmit::out_of;
@@ -30,8 +30,7 @@ pub fn is_candidate<A: Family>(headers: &Headers<A>) -> bool {
 #[inline(never)]
 pub fn reflect<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> Verdict {
     let udp = L3 + A::HEADER;
-    // SAFETY: only the presence of the entry matters.
-    let is_from_node = unsafe { PEERS.get(headers.source_be.address()) }.is_some();
+    let is_from_node = PEERS.read(headers.source_be.address()).is_some();
     let is_echo = skb
         .load::<4>(udp + UDP_HEADER)
         .is_ok_and(|payload| payload == ECHO_PAYLOAD);

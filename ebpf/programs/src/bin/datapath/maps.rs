@@ -1,5 +1,7 @@
 //! Defines the eBPF maps that `ebpf/common/src/maps.rs` declares, and the constants that the loader sets.
 
+use core::borrow::Borrow;
+
 use aya_ebpf::Global;
 use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::btf_maps::SkStorage;
@@ -39,6 +41,26 @@ macro_rules! statics {
     };
 }
 with_maps!(statics);
+
+/// Reads an entry of a hash map without `unsafe`.
+pub trait ReadMap<K, V> {
+    fn read(&self, key: impl Borrow<K>) -> Option<&V>;
+}
+
+macro_rules! read_map {
+    ($kind:ident) => {
+        impl<K, V> ReadMap<K, V> for $kind<K, V> {
+            #[inline(always)]
+            fn read(&self, key: impl Borrow<K>) -> Option<&V> {
+                // SAFETY: an entry stays readable until the program ends, even if it is removed or reused
+                // meanwhile. The values of all declared maps are plain integers, so any content is valid.
+                unsafe { self.get(key) }
+            }
+        }
+    };
+}
+read_map!(HashMap);
+read_map!(LruHashMap);
 
 /// The capacity in the object. The loader replaces it if it depends on the node.
 const fn max_entries(spec: &MapSpec) -> u32 {
@@ -129,8 +151,7 @@ pub fn is_marked(node: u32) -> bool {
 /// The node's value in `NODE_LIVENESS`, or 0.
 #[inline(always)]
 pub fn mark(node: u32) -> u32 {
-    // SAFETY: a plain number.
-    unsafe { NODE_LIVENESS.get(node) }.copied().unwrap_or(0)
+    NODE_LIVENESS.read(node).copied().unwrap_or(0)
 }
 
 /// Whether the node is dead. If only its agent is down, a node keeps its flows.

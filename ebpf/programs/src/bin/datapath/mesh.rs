@@ -16,8 +16,8 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
 use crate::maps::{
-    ACTIVE_NODES, ENDPOINTS, NETWORKS, OWN_ADDRESSES, PUBLISHED, host_ifindex, host_mac, is_marked, mesh_vni,
-    mesh_vni_forwarded, node,
+    ACTIVE_NODES, ENDPOINTS, NETWORKS, OWN_ADDRESSES, PUBLISHED, ReadMap, host_ifindex, host_mac, is_marked,
+    mesh_vni, mesh_vni_forwarded, node,
 };
 use crate::scratch::{NetworkScratch, PacketScratch, ReplyScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
@@ -40,16 +40,16 @@ pub fn find_port<A: Family>(scratch: &mut Scratch<A>) -> bool {
         protocol: u16::from(scratch.packet.headers.protocol) | A::PUBLISHED,
         port_be: tuple.destination_port_be,
     };
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    let Some(published) = (unsafe { PUBLISHED.get(key) }) else {
+    let Some(published) = PUBLISHED.read(key) else {
         return false;
     };
     scratch.port.published = *published;
     scratch.network.vni = published.network;
     // A node without tasks may not know the ingress network. In that case, only the path MTU to the task's
     // node limits the packet's size.
-    scratch.network.mtu =
-        unsafe { NETWORKS.get(scratch.network.vni | A::KEY_BIT) }.map_or(u32::MAX, |n| n.mtu);
+    scratch.network.mtu = NETWORKS
+        .read(scratch.network.vni | A::KEY_BIT)
+        .map_or(u32::MAX, |n| n.mtu);
     let client = tuple.source_be.address();
     let hash = flow_hash(
         scratch.port.published.seed,
@@ -179,7 +179,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     };
     let address = task.address;
     let task_be = A::of(&address);
-    let Some(endpoint) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, task_be)) }) else {
+    let Some(endpoint) = ENDPOINTS.read(endpoint_key(scratch.network.vni, task_be)) else {
         return Verdict::refuse(DropReason::NoSuchEndpoint);
     };
     let ifindex = endpoint.ifindex;
@@ -342,7 +342,7 @@ pub fn exit_node<A: Family>(packet: &PacketScratch<A>, flags: u32, dialed_be: A,
     let here = node();
     let address = dialed_be.address();
     if flags & u32::from(FLOW_FLOATING_IP) != 0 {
-        let holder = match unsafe { ACTIVE_NODES.get(address) } {
+        let holder = match ACTIVE_NODES.read(address) {
             Some(entry) if packet.now_s > entry.updated_s + HOLDER_TTL_S => return entry_node,
             Some(entry) => entry.node,
             None => 0,
@@ -350,7 +350,7 @@ pub fn exit_node<A: Family>(packet: &PacketScratch<A>, flags: u32, dialed_be: A,
         if holder != 0 && holder != here && !is_marked(holder) {
             return holder;
         }
-        let leaves_here = unsafe { OWN_ADDRESSES.get(address) }.is_some_and(|own| own.ifindex != 0);
+        let leaves_here = OWN_ADDRESSES.read(address).is_some_and(|own| own.ifindex != 0);
         return if leaves_here { here } else { entry_node };
     }
     if entry_node != here && is_marked(entry_node) && is_own(dialed_be) {
@@ -362,7 +362,7 @@ pub fn exit_node<A: Family>(packet: &PacketScratch<A>, flags: u32, dialed_be: A,
 /// Whether this node may use the address as a source.
 #[inline(always)]
 fn is_own<A: Family>(address_be: A) -> bool {
-    unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some()
+    OWN_ADDRESSES.read(address_be.address()).is_some()
 }
 
 /// Sends a translated reply from this node to the client. Any node may use a floating IP as the source, even
@@ -372,7 +372,7 @@ pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> V
     if source_be.is_host_placeholder() {
         return to_host(skb, source_be, client_be);
     }
-    let Some(own) = (unsafe { OWN_ADDRESSES.get(source_be.address()) }) else {
+    let Some(own) = OWN_ADDRESSES.read(source_be.address()) else {
         return Verdict::drop(DropReason::MeshReturnUnknown);
     };
     let mut ifindex = own.ifindex;
@@ -410,8 +410,7 @@ fn to_host<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Verdict {
 /// The source address of "packet too big" errors to a container.
 #[inline(always)]
 fn gateway_of<A: Family>(network: &NetworkScratch<A>, headers: &Headers<A>) -> A {
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    match unsafe { NETWORKS.get(network.vni | A::KEY_BIT) } {
+    match NETWORKS.read(network.vni | A::KEY_BIT) {
         Some(settings) => A::of(&settings.gateway),
         None => headers.destination_be,
     }

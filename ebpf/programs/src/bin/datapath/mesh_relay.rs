@@ -8,7 +8,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{PUBLISHED, WITHDRAWN_PORTS};
+use crate::maps::{PUBLISHED, ReadMap, WITHDRAWN_PORTS};
 use crate::scratch::{PacketScratch, Scratch};
 use crate::skb::Skb;
 use crate::{mesh, node_ports};
@@ -56,10 +56,14 @@ fn is_from_published_port<A: Family>(packet: &mut PacketScratch<A>) -> bool {
 /// Whether the routing mesh serves the port, or did so until recently.
 #[inline(always)]
 fn may_reply<A: Family>(packet: &mut PacketScratch<A>, key: &PublishedKey) -> bool {
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    if unsafe { PUBLISHED.get(key) }.is_some_and(|port| port.flags & published::HOST == 0) {
+    if PUBLISHED
+        .read(key)
+        .is_some_and(|port| port.flags & published::HOST == 0)
+    {
         return true;
     }
     packet.read_clock();
-    unsafe { WITHDRAWN_PORTS.get(key) }.is_some_and(|until_s| packet.now_s < *until_s)
+    WITHDRAWN_PORTS
+        .read(key)
+        .is_some_and(|until_s| packet.now_s < *until_s)
 }

@@ -14,7 +14,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::bounded_loops::repeat;
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{BROADCAST_ADDRESSES, INTERFACES, MULTICAST_QUOTAS, MULTICAST_RECEIVERS};
+use crate::maps::{BROADCAST_ADDRESSES, INTERFACES, MULTICAST_QUOTAS, MULTICAST_RECEIVERS, ReadMap};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, out_of};
@@ -47,8 +47,7 @@ fn deliver_to_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict
     if verdict != Verdict::UNDECIDED {
         return verdict;
     }
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    let Some(receivers) = (unsafe { MULTICAST_RECEIVERS.get(scratch.network.vni | A::KEY_BIT) }) else {
+    let Some(receivers) = MULTICAST_RECEIVERS.read(scratch.network.vni | A::KEY_BIT) else {
         return Verdict::drop(DropReason::UnsupportedProtocol);
     };
     let count = receivers.count;
@@ -114,7 +113,7 @@ global! {
 
 #[inline(always)]
 fn offer_to<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, ifindex: u32) -> u32 {
-    let Some(receiver) = (unsafe { INTERFACES.get(ifindex | A::KEY_BIT) }) else {
+    let Some(receiver) = INTERFACES.read(ifindex | A::KEY_BIT) else {
         return 0;
     };
     // The sender's kernel makes the sender's own copy (`IP_MULTICAST_LOOP`). The network can differ while

@@ -11,7 +11,7 @@ use skep_ebpf_programs::headers::UDP;
 use skep_ebpf_programs::policy_decision::LocalEnds;
 
 use crate::family::Family;
-use crate::maps::MULTICAST_QUERIES;
+use crate::maps::{MULTICAST_QUERIES, ReadMap};
 use crate::policy_rules;
 use crate::scratch::Scratch;
 
@@ -45,8 +45,7 @@ pub fn is_reply<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> bool {
     key.network = scratch.network.vni;
     key.address = scratch.policy.path.destination_be.address();
     key.port_be = headers.tuple.destination_port_be;
-    // SAFETY: the value is plain integers, and an insert replaces it as a whole.
-    let Some(query) = (unsafe { MULTICAST_QUERIES.get(&scratch.multicast.query) }) else {
+    let Some(query) = MULTICAST_QUERIES.read(&scratch.multicast.query) else {
         return false;
     };
     if query.expires_s < scratch.packet.now_s {

@@ -12,7 +12,7 @@ use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::arp::{lease_end_ns, now_ns};
-use crate::maps::{ENDPOINTS, NETWORKS, OWN_ADDRESSES, SOURCES};
+use crate::maps::{ENDPOINTS, NETWORKS, OWN_ADDRESSES, ReadMap, SOURCES};
 use crate::scratch::Scratch;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, into_peer, set_macs};
@@ -44,8 +44,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<Address>) -> Verdict 
             container: scratch.sender.container,
             address: own,
         };
-        // SAFETY: plain numbers.
-        let Some(source) = (unsafe { SOURCES.get(key) }) else {
+        let Some(source) = SOURCES.read(key) else {
             return Verdict::drop(DropReason::SpoofedNeighbour);
         };
         // A container may send on an interface other than the one that has the source address. So also try
@@ -88,8 +87,9 @@ pub fn from_uplink(skb: &mut Skb) -> Verdict {
     if skb.load_ipv6_address(TARGET_OFFSET, &mut target).is_err() {
         return Verdict::PASS;
     }
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    let is_ingress = unsafe { OWN_ADDRESSES.get(target) }.is_some_and(|own| own.flags & OWN_FLOATING_IP != 0);
+    let is_ingress = OWN_ADDRESSES
+        .read(target)
+        .is_some_and(|own| own.flags & OWN_FLOATING_IP != 0);
     if is_ingress && lease_end_ns(target) <= now_ns() {
         return Verdict::drop(DropReason::FloatingIpArp);
     }
@@ -116,7 +116,8 @@ fn respond(skb: &mut Skb, target: &Address, requester: &Address) -> Verdict {
 /// Whether the address exists in the network.
 #[inline(always)]
 fn is_neighbour(network: u32, target: &Address) -> bool {
-    // SAFETY: the values are plain integers, and user space replaces entries atomically.
-    unsafe { ENDPOINTS.get(endpoint_key(network, *target)) }.is_some()
-        || unsafe { NETWORKS.get(network | KEY_V6) }.is_some_and(|n| n.gateway == *target)
+    ENDPOINTS.read(endpoint_key(network, *target)).is_some()
+        || NETWORKS
+            .read(network | KEY_V6)
+            .is_some_and(|n| n.gateway == *target)
 }

@@ -9,7 +9,7 @@ use skep_ebpf_programs::headers::{FORM_ERROR, Headers, TCP, UDP};
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{
-    LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, control_port_be, data_port_be, probe_port_be,
+    LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, ReadMap, control_port_be, data_port_be, probe_port_be,
 };
 use crate::scratch::Scratch;
 
@@ -68,9 +68,8 @@ fn is_vxlan(protocol: u8, port_be: u16) -> bool {
 #[inline(always)]
 fn is_node<A: Family>(address_be: A) -> bool {
     let address = address_be.address();
-    // SAFETY: only the presence of the entries matters.
-    unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
-        || unsafe { NODE_ADDRESSES.get(address) }.is_some()
+    LOCAL_ADDRESSES.read(address).is_some()
+        || NODE_ADDRESSES.read(address).is_some()
         // `LOCAL_ADDRESSES` may lack the IPv6 addresses.
-        || A::KEY_BIT != 0 && unsafe { OWN_ADDRESSES.get(address) }.is_some()
+        || A::KEY_BIT != 0 && OWN_ADDRESSES.read(address).is_some()
 }

@@ -21,7 +21,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::headers::{read_headers, translate};
-use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node, tunnel_ifindex};
+use crate::maps::{ENDPOINTS, NETWORKS, PEERS, ReadMap, mesh_vni, mesh_vni_forwarded, node, tunnel_ifindex};
 use crate::scratch::{NetworkScratch, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_mesh_encrypted, to_local};
@@ -102,8 +102,7 @@ fn ipv4_peer(remote: u32, encrypted: bool) -> Option<u32> {
     if encrypted != is_tunnel_address(remote) {
         return None;
     }
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    unsafe { PEERS.get(Address::v4(remote.to_be())) }.copied()
+    PEERS.read(Address::v4(remote.to_be())).copied()
 }
 
 /// Reads the packet's tunnel key. Returns the VNI in the upper 32 bits and the sending node's index in the
@@ -140,8 +139,7 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
     } else {
         scratch.packet.headers.source_be
     };
-    let Some(destination) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, destination_be)) })
-    else {
+    let Some(destination) = ENDPOINTS.read(endpoint_key(scratch.network.vni, destination_be)) else {
         return Verdict::drop(unknown_endpoint_reason(&scratch.network));
     };
     if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (scratch.network.encrypted != 0) {
@@ -155,7 +153,7 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
     if ifindex == 0 {
         return Verdict::drop(DropReason::NotLocal);
     }
-    let source = unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, source_be)) };
+    let source = ENDPOINTS.read(endpoint_key(scratch.network.vni, source_be));
     let Some(source) = source.filter(|source| source.node == peer) else {
         return Verdict::drop(DropReason::PeerSpoofed);
     };
@@ -182,7 +180,7 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
 /// The drop reason for a destination that has no endpoint.
 #[inline(always)]
 fn unknown_endpoint_reason<A: Family>(network: &NetworkScratch<A>) -> DropReason {
-    match unsafe { NETWORKS.get(network.vni | A::KEY_BIT) } {
+    match NETWORKS.read(network.vni | A::KEY_BIT) {
         None => DropReason::UnknownNetwork,
         Some(settings) if (settings.flags & NETWORK_ENCRYPTED != 0) != (network.encrypted != 0) => {
             DropReason::EncryptionMismatch

@@ -19,7 +19,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::flows;
 use crate::global_functions::global;
-use crate::maps::{INTERFACES, POLICY_GENERATION, VIOLATIONS};
+use crate::maps::{INTERFACES, POLICY_GENERATION, ReadMap, VIOLATIONS};
 use crate::multicast_replies;
 use crate::peer_reset::is_bare_reset;
 use crate::policy_rules;
@@ -59,7 +59,7 @@ fn set_direct_path<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds, is_tra
 /// Tracks a packet from the host to a container with egress rules, so that the container may reply.
 #[inline(always)]
 pub fn from_host(scratch: &mut Scratch<u32>, alias: &HostAliasValue) -> Verdict {
-    let Some(interface) = (unsafe { INTERFACES.get(alias.ifindex) }) else {
+    let Some(interface) = INTERFACES.read(alias.ifindex) else {
         return Verdict::drop(DropReason::UnknownInterface);
     };
     scratch.network.vni = interface.network;

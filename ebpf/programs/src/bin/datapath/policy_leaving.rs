@@ -11,7 +11,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{OWN_ADDRESSES, RESTRICTED_PORTS};
+use crate::maps::{OWN_ADDRESSES, RESTRICTED_PORTS, ReadMap};
 use crate::policy::{self, reject, report};
 use crate::scratch::{NetworkScratch, Scratch, SenderScratch};
 use crate::skb::Skb;
@@ -91,11 +91,15 @@ fn port_restriction<A: Family>(
         protocol: u16::from(headers.protocol),
         port_be: headers.tuple.destination_port_be,
     };
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    if unsafe { OWN_ADDRESSES.get(key.address) }.is_none_or(|own| own.flags & OWN_DEDICATED == 0) {
+    if OWN_ADDRESSES
+        .read(key.address)
+        .is_none_or(|own| own.flags & OWN_DEDICATED == 0)
+    {
         key.address = Default::default();
     }
-    let closed_to = unsafe { RESTRICTED_PORTS.get(key) }.map_or(0, |closed_to| closed_to & scope);
+    let closed_to = RESTRICTED_PORTS
+        .read(key)
+        .map_or(0, |closed_to| closed_to & scope);
     if closed_to != 0 && policy_rules::is_swarm_address(network, &destination_be.address()) {
         closed_to
     } else {

@@ -8,7 +8,7 @@ use skep_ebpf_programs::policy_decision::Decision;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{
-    EGRESS_NETWORKS, LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, RESOLVED, RULES, WORKLOADS,
+    EGRESS_NETWORKS, LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, RESOLVED, RULES, ReadMap, WORKLOADS,
 };
 use crate::scratch::{NetworkScratch, Scratch};
 use crate::transmit::endpoint_key;
@@ -41,8 +41,7 @@ fn copy_workload<A: Family>(network: u32, address_be: A, to: &mut Workload) -> b
     if address_be.is_none() {
         return true;
     }
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    let Some(workload) = (unsafe { WORKLOADS.get(endpoint_key(network, address_be)) }) else {
+    let Some(workload) = WORKLOADS.read(endpoint_key(network, address_be)) else {
         return false;
     };
     *to = *workload;
@@ -200,7 +199,7 @@ fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
     if scratch.policy.pattern != 0 && allows(scratch, subject, scratch.policy.pattern, port) {
         return 1;
     }
-    let Some(resolved) = (unsafe { RESOLVED.get(&scratch.policy.destination) }) else {
+    let Some(resolved) = RESOLVED.read(&scratch.policy.destination) else {
         return 0;
     };
     if resolved.expires_s < scratch.packet.now_s {
@@ -228,7 +227,7 @@ fn extend_lifetime<A: Family>(scratch: &mut Scratch<A>) -> u32 {
     if path.destination_be == path.receiver_be {
         return 0;
     }
-    let Some(client) = (unsafe { WORKLOADS.get(endpoint_key(scratch.network.vni, path.sender_be)) }) else {
+    let Some(client) = WORKLOADS.read(endpoint_key(scratch.network.vni, path.sender_be)) else {
         return 0;
     };
     scratch.policy.destination = EgressKey::new(client.service, path.destination_be.address());
@@ -253,7 +252,7 @@ global! {
 
 #[inline(always)]
 fn look_up_port<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
-    let ports = unsafe { RULES.get(&scratch.policy.rule) };
+    let ports = RULES.read(&scratch.policy.rule);
     u32::from(ports.is_some_and(|ports| ports.contains(scratch.packet.headers.protocol, port as u16)))
 }
 
@@ -261,7 +260,7 @@ fn look_up_port<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
 #[inline(always)]
 pub fn is_swarm_address<A: Family>(network: &NetworkScratch<A>, address: &Address) -> bool {
     A::of(address) == network.gateway_be
-        || unsafe { NODE_ADDRESSES.get(address) }.is_some()
-        || unsafe { LOCAL_ADDRESSES.get(address) }.is_some()
-        || unsafe { OWN_ADDRESSES.get(address) }.is_some()
+        || NODE_ADDRESSES.read(address).is_some()
+        || LOCAL_ADDRESSES.read(address).is_some()
+        || OWN_ADDRESSES.read(address).is_some()
 }

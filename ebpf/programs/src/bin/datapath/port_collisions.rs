@@ -27,7 +27,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::flows;
 use crate::global_functions::global;
-use crate::maps::{COLLISION_PORTS, ENDPOINTS};
+use crate::maps::{COLLISION_PORTS, ENDPOINTS, ReadMap};
 use crate::scratch::{NO_PORT, PacketScratch, Scratch};
 use crate::transmit::endpoint_key;
 
@@ -288,9 +288,7 @@ fn set_direct_key<A: Family>(scratch: &mut Scratch<A>) -> bool {
     if tuple.destination_be != scratch.packet.headers.destination_be {
         return false;
     }
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    let Some(task) = (unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, tuple.destination_be)) })
-    else {
+    let Some(task) = ENDPOINTS.read(endpoint_key(scratch.network.vni, tuple.destination_be)) else {
         return false;
     };
     let (client_be, client_port_be, port_be) =

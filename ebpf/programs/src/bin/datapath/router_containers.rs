@@ -16,7 +16,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::global_functions::global;
-use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS};
+use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS, ReadMap};
 use crate::scratch::{Path, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, set_macs, to_local, to_remote_node};
@@ -37,8 +37,7 @@ global! {
 /// The MAC address in ARP replies for `address_be`. Only routers need a distinct MAC address.
 #[inline(always)]
 pub fn arp_mac(network: u32, address_be: u32) -> [u8; 6] {
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    match unsafe { ROUTERS.get(endpoint_key(network, address_be)) } {
+    match ROUTERS.read(endpoint_key(network, address_be)) {
         Some(_) => address_be.mac(0),
         None => GATEWAY_MAC,
     }
@@ -63,8 +62,7 @@ pub fn has_next_hop(skb: &Skb) -> bool {
 
 #[inline(always)]
 fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Verdict) -> Verdict {
-    let (Some(interface), Some(ethernet)) = (unsafe { INTERFACES.get(skb.ifindex()) }, parse::ethernet(skb))
-    else {
+    let (Some(interface), Some(ethernet)) = (INTERFACES.read(skb.ifindex()), parse::ethernet(skb)) else {
         return otherwise;
     };
     let sender_be = A::of(&interface.address);
@@ -111,7 +109,7 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
     let Some(hop) = next_hop(&scratch.packet.headers, scratch.network.vni, sender_be, hop_be) else {
         return otherwise;
     };
-    let sender = unsafe { ENDPOINTS.get(endpoint_key(scratch.network.vni, sender_be)) };
+    let sender = ENDPOINTS.read(endpoint_key(scratch.network.vni, sender_be));
     let is_encrypted = hop.flags & ENDPOINT_ENCRYPTED != 0;
     let Some(sender) = sender.filter(|sender| sender.node == peer) else {
         return otherwise;
@@ -164,7 +162,8 @@ fn next_hop<A: Family>(
     if !is_allowed {
         return None;
     }
-    unsafe { ENDPOINTS.get(endpoint_key(network, hop_be)) }
+    ENDPOINTS
+        .read(endpoint_key(network, hop_be))
         .filter(|hop| hop.kind == ENDPOINT_CONTAINER && hop.flags & ENDPOINT_INGRESS == 0)
 }
 
@@ -175,7 +174,8 @@ fn owns<A: Family>(network: u32, endpoint_be: A, address_be: A) -> bool {
         return false;
     };
     endpoint_be == address_be
-        || unsafe { ROUTERS.get(endpoint_key(network, endpoint_be)) }
+        || ROUTERS
+            .read(endpoint_key(network, endpoint_be))
             .is_some_and(|router| router.contains(v4_be))
 }
 

@@ -25,7 +25,7 @@ use skep_ebpf_programs::headers::UDP;
 use skep_ebpf_programs::host_socket_rules::{self, Node};
 
 use crate::maps::{
-    LOCAL_ADDRESSES, ORIGINAL_DST, PUBLISHED, data_port_be, is_host_placeholder, mesh_address_be,
+    LOCAL_ADDRESSES, ORIGINAL_DST, PUBLISHED, ReadMap, data_port_be, is_host_placeholder, mesh_address_be,
 };
 
 /// The cookie that identifies the node's network namespace (SO_NETNS_COOKIE).
@@ -128,7 +128,7 @@ impl Socket<'_> {
 impl Node for Socket<'_> {
     #[inline(always)]
     fn local(&mut self, address: &Address) -> Option<LocalAddressValue> {
-        unsafe { LOCAL_ADDRESSES.get(*address) }.copied()
+        LOCAL_ADDRESSES.read(*address).copied()
     }
 
     #[inline(always)]
@@ -148,7 +148,8 @@ impl Node for Socket<'_> {
             protocol,
             port_be,
         };
-        unsafe { PUBLISHED.get(key) }
+        PUBLISHED
+            .read(key)
             .is_some_and(|port| port.flags & (published::HOST | published::PASSED) == 0)
     }
 

@@ -23,7 +23,9 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
-use crate::maps::{ENDPOINTS, PORT_CLAIMS, PUBLISHED, SOURCE_PORTS, UDP_CLIENTS, UDP_SENDERS, UPLINKS};
+use crate::maps::{
+    ENDPOINTS, PORT_CLAIMS, PUBLISHED, ReadMap, SOURCE_PORTS, UDP_CLIENTS, UDP_SENDERS, UPLINKS,
+};
 use crate::scratch::{PacketScratch, PortScratch, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, to_local};
@@ -86,8 +88,7 @@ fn is_free<A: Family>(key: &ClaimKey, scratch: &Scratch<A>) -> bool {
         protocol: u16::from(UDP) | A::PUBLISHED,
         port_be: key.published_port_be,
     };
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    let Some(port) = (unsafe { PUBLISHED.get(port_key) }) else {
+    let Some(port) = PUBLISHED.read(port_key) else {
         return false;
     };
     if port.flags & (published::HOST | published::PASSED) != 0 {
@@ -143,7 +144,7 @@ fn deliver_or_record<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verd
         skb.set_mark(REPLY_ONLY_MARK);
         return Verdict::PASS;
     }
-    let Some(endpoint) = (unsafe { ENDPOINTS.get(&claim.task) }) else {
+    let Some(endpoint) = ENDPOINTS.read(&claim.task) else {
         return Verdict::drop(DropReason::NoSuchEndpoint);
     };
     let task_be = A::of(&claim.task.address);
@@ -193,8 +194,7 @@ fn refresh<A: Family>(claim: &mut ClaimValue, packet: &PacketScratch<A>) {
 /// network order.
 #[inline(always)]
 fn published_port(task: &EndpointKey, target_port_be: u16) -> u16 {
-    // SAFETY, here and below: a plain number.
-    let Some(service) = (unsafe { UDP_SENDERS.get(task) }) else {
+    let Some(service) = UDP_SENDERS.read(task) else {
         return 0;
     };
     let key = SourcePortKey {
@@ -202,5 +202,5 @@ fn published_port(task: &EndpointKey, target_port_be: u16) -> u16 {
         target_port_be,
         pad: [0; 3],
     };
-    unsafe { SOURCE_PORTS.get(key) }.map_or(0, |port_be| *port_be)
+    SOURCE_PORTS.read(key).map_or(0, |port_be| *port_be)
 }

@@ -11,7 +11,7 @@ use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
-use crate::maps::{INTERFACES, NODES};
+use crate::maps::{INTERFACES, NODES, ReadMap};
 use crate::scratch::NetworkScratch;
 use crate::skb::Skb;
 
@@ -71,8 +71,7 @@ pub fn to_neighbour(skb: &mut Skb, ifindex: u32) -> Verdict {
 /// unknown. Lowers `network.mtu` to the path MTU.
 #[inline(always)]
 pub fn remote_of<A: Family>(network: &mut NetworkScratch<A>, node: u32) -> u32 {
-    // SAFETY, here and below: the values are plain integers, and user space replaces entries atomically.
-    let Some(peer) = (unsafe { NODES.get(node) }) else {
+    let Some(peer) = NODES.read(node) else {
         return 0;
     };
     if network.encrypted == 0 {
@@ -89,7 +88,7 @@ pub fn remote_of<A: Family>(network: &mut NetworkScratch<A>, node: u32) -> u32 {
 /// Like [`remote_of`], for routing mesh packets.
 #[inline(always)]
 pub fn mesh_remote_of<A: Family>(network: &mut NetworkScratch<A>, node: u32) -> u32 {
-    let Some(peer) = (unsafe { NODES.get(node) }) else {
+    let Some(peer) = NODES.read(node) else {
         return 0;
     };
     if peer.mesh_be == 0 {
@@ -115,7 +114,7 @@ fn clamp_mtu<A: Family>(network: &mut NetworkScratch<A>, mtu: u32) {
 /// Whether routing mesh packets to and from `node` must be encrypted.
 #[inline(always)]
 pub fn is_mesh_encrypted(node: u32) -> bool {
-    unsafe { NODES.get(node) }.is_some_and(|peer| peer.mesh_be != 0)
+    NODES.read(node).is_some_and(|peer| peer.mesh_be != 0)
 }
 
 /// Sends a routing mesh packet to another node.
@@ -185,8 +184,7 @@ pub fn leads_to_container<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> boo
 /// Whether the interface leads to a local container.
 #[inline(always)]
 pub fn is_container(ifindex: u32) -> bool {
-    // SAFETY: the value is not read.
-    ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some()
+    ifindex != 0 && INTERFACES.read(ifindex).is_some()
 }
 
 /// Marks the packet for encapsulation to the outer address `remote`. The inner MAC addresses must be set.

@@ -7,7 +7,7 @@ use skep_ebpf_common::{CbSlot, DropReason, is_tunnel_address};
 use skep_ebpf_programs::scalar::Scalar;
 use skep_ebpf_programs::verdict::Verdict;
 
-use crate::maps::{NODES, node, tunnel_ifindex, vxlan_ifindex};
+use crate::maps::{NODES, ReadMap, node, tunnel_ifindex, vxlan_ifindex};
 use crate::skb::Skb;
 use crate::transmit::{IPV6_NODE, out_by_tunnel};
 use crate::{direct_path, fast_path};
@@ -57,9 +57,8 @@ fn through_device(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     key.tunnel_id = vni;
     key.__bindgen_anon_1.remote_ipv4 = remote;
     // Use the same source as the fast path. The route's source may be an address that the peers do not know.
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
     if !is_tunnel_address(remote)
-        && let Some(own) = unsafe { NODES.get(node()) }
+        && let Some(own) = NODES.read(node())
     {
         key.__bindgen_anon_3.local_ipv4 = own.underlay.to_v4().map_or(0, u32::from_be);
     }

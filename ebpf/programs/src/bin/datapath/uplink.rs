@@ -15,7 +15,7 @@ use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
 use crate::headers::read_headers;
-use crate::maps::{DSR_PROBES, OWN_ADDRESSES, node, probe_port_be};
+use crate::maps::{DSR_PROBES, OWN_ADDRESSES, ReadMap, node, probe_port_be};
 use crate::scratch::{FROM_OUTSIDE, ReturnPath, Scratch};
 use crate::skb::Skb;
 use crate::transmit::leads_to_container;
@@ -52,8 +52,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
     }
     let form = scratch.packet.headers.form;
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    let Some(own) = (unsafe { OWN_ADDRESSES.get(scratch.packet.headers.destination_be.address()) }) else {
+    let Some(own) = OWN_ADDRESSES.read(scratch.packet.headers.destination_be.address()) else {
         let verdict = direct_path::receive(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -181,8 +180,9 @@ fn capture_dsr_probe(skb: &Skb) -> Verdict {
 /// Whether the address belongs only to this node. An incoming packet with that source is spoofed.
 #[inline(always)]
 fn is_own<A: Family>(address_be: A) -> bool {
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some_and(|own| own.flags & OWN_FLOATING_IP == 0)
+    OWN_ADDRESSES
+        .read(address_be.address())
+        .is_some_and(|own| own.flags & OWN_FLOATING_IP == 0)
 }
 
 /// Handles a packet to an unpublished port of a floating IP. Every node responds to pings. The floating IP's

@@ -17,7 +17,7 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::global_functions::global;
 use crate::headers::translate;
-use crate::maps::{BACKENDS, ENDPOINTS, VIP_COUNTERS, is_gone, is_marked, mark};
+use crate::maps::{BACKENDS, ENDPOINTS, ReadMap, VIP_COUNTERS, is_gone, is_marked, mark};
 use crate::port_collisions::{self, Search};
 use crate::scratch::{NetworkScratch, PacketScratch, Scratch};
 use crate::skb::Skb;
@@ -191,8 +191,7 @@ pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratc
 
 #[inline(always)]
 fn endpoint<A: Family>(network: &NetworkScratch<A>, address_be: A) -> Option<&'static EndpointValue> {
-    // SAFETY: the value is plain integers, and user space replaces entries atomically.
-    unsafe { ENDPOINTS.get(endpoint_key(network.vni, address_be)) }
+    ENDPOINTS.read(endpoint_key(network.vni, address_be))
 }
 
 /// Whether the task accepts new flows. If the agent on the task's node is down, the answer is no for TCP. For
@@ -245,8 +244,7 @@ fn pick<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, b
     packet.to.destination_be = A::default();
     for _ in 0..MAX_ATTEMPTS {
         key.slot = slot;
-        // SAFETY: plain numbers.
-        if let Some(backend) = unsafe { BACKENDS.get(key) } {
+        if let Some(backend) = BACKENDS.read(key) {
             match mark(backend.node) {
                 MARK_GONE => {}
                 MARK_SILENT | MARK_UNREACHABLE => packet.to.destination_be = A::of(&backend.address),
