@@ -13,6 +13,8 @@ pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
+    /// dockerd's file is not valid JSON, so only the command line counts in the other fields.
+    pub is_incomplete: bool,
     /// `iptables=false`, with the iptables backend.
     pub lacks_iptables: bool,
     /// `ip6tables=false`, with the iptables backend.
@@ -51,10 +53,13 @@ impl CommandLine {
 }
 
 impl Settings {
-    /// `json` is the content of [`CommandLine::config_file`]. Invalid JSON counts as empty, because dockerd does
-    /// not start with it.
+    /// `json` is the content of [`CommandLine::config_file`].
     pub fn parse(command: &CommandLine, json: &str) -> Settings {
-        let file: Value = serde_json::from_str(json).unwrap_or_default();
+        // Some versions of dockerd accept an empty file, a byte order mark, and text after the object.
+        let json = serde_json::Deserializer::from_str(json.trim_start_matches('\u{feff}'));
+        let parsed = json.into_iter::<Value>().next().transpose();
+        let is_incomplete = parsed.is_err();
+        let file = parsed.ok().flatten().unwrap_or_default();
         let is_off = |name: &'static str| {
             let flag = command.values(name).last().map(str::to_lowercase);
             file[name] == false || matches!(flag.as_deref(), Some("false" | "f" | "0"))
@@ -72,6 +77,7 @@ impl Settings {
         let flags = command.values("default-network-opt");
         let flags = flags.filter_map(|value| Some(value.strip_prefix("bridge=")?.split_once('=')?.0));
         Settings {
+            is_incomplete,
             lacks_iptables: uses_iptables && is_off("iptables"),
             lacks_ip6tables: uses_iptables && is_off("ip6tables"),
             lacks_proxy: is_off("userland-proxy"),
@@ -125,9 +131,17 @@ mod tests {
     }
 
     #[test]
+    fn a_file_is_incomplete_only_if_no_dockerd_accepts_it() {
+        for json in ["\u{feff}{\"iptables\": false}", "{\"iptables\": false}}\n"] {
+            assert_eq!(parse("", json), parse("--iptables=false", ""), "{json}");
+        }
+        assert!(parse("", r#"{"iptables": false,}"#).is_incomplete);
+    }
+
+    #[test]
     fn other_options_change_nothing() {
         for (flags, json) in [
-            ("--iptables=false --iptables -H fd://", "{"),
+            ("--iptables=false --iptables -H fd://", " \n"),
             (
                 "--ip-forward-no-drop=false --userland-proxy-path false",
                 r#"{"icc": false, "new": false}"#,

@@ -41,6 +41,20 @@ pub struct Bridges {
 }
 
 impl Bridges {
+    /// Records the settings of a new dockerd. Returns whether anything has changed.
+    ///
+    /// Incomplete settings do not replace known ones: dockerd exits at once with a damaged file, and its containers
+    /// keep running. The id is then not recorded either, so the file is read again.
+    pub fn follow_dockerd(&mut self, id: (u32, u64), settings: Settings) -> bool {
+        if !settings.is_incomplete {
+            self.dockerd_id = id;
+        } else if self.dockerd_id != (0, 0) || self.dockerd == settings {
+            return false;
+        }
+        self.dockerd = settings;
+        true
+    }
+
     pub fn gwbridge_name(&self) -> &str {
         self.gwbridge.as_deref().unwrap_or(GWBRIDGE)
     }

@@ -245,9 +245,14 @@ impl Driver {
         let Some(process) = running.filter(|process| process.id != state.records.bridges.dockerd_id) else {
             return Ok(());
         };
-        state.records.bridges.dockerd = process.settings()?;
-        state.records.bridges.dockerd_id = process.id;
-        state.save()
+        match state
+            .records
+            .bridges
+            .follow_dockerd(process.id, process.settings()?)
+        {
+            true => state.save(),
+            false => Ok(()),
+        }
     }
 
     pub fn links(&self) -> &Links {

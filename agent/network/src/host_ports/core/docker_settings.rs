@@ -35,7 +35,7 @@ pub fn ipv4_access(bridges: &Bridges) -> Access {
 
 fn access(bridges: &Bridges, lacks_nat: bool, needs_proxy: bool) -> Access {
     match needs_proxy {
-        _ if lacks_nat => Access::Closed,
+        _ if lacks_nat || bridges.dockerd.is_incomplete => Access::Closed,
         true if bridges.dockerd.lacks_proxy => Access::Closed,
         true => Access::Proxied,
         false => Access::Forwarded,
@@ -115,6 +115,16 @@ impl Restrictions<'_> {
 
     /// Warns of the ports that refuse more clients than in Swarm.
     pub fn problems(&self, records: &[PortRecord]) -> Vec<Problem> {
+        if self.bridges.dockerd.is_incomplete && !records.is_empty() {
+            return vec![Problem::warning(
+                FindingId::DockerSettings,
+                "this node's host ports are closed, because Docker's daemon.json is not valid JSON, and its settings may restrict them".to_string(),
+                Advice::new(
+                    "correct the file, or Docker will not start again. Show the error",
+                    "python3 -m json.tool /etc/docker/daemon.json",
+                ),
+            )];
+        }
         let closed = records
             .iter()
             .filter(|record| self.access(record) == Access::Unfilterable);
@@ -130,5 +140,26 @@ impl Restrictions<'_> {
             )
         });
         warnings.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_host::core::dockerd::{CommandLine, Settings};
+
+    use super::*;
+
+    #[test]
+    fn a_damaged_file_closes_host_ports_only_while_no_settings_are_known() {
+        let mut bridges = Bridges::default();
+        let mut follow = |pid, json| {
+            bridges.follow_dockerd((pid, 1), Settings::parse(&CommandLine::default(), json));
+            (ipv4_access(&bridges), bridges.dockerd_id.0)
+        };
+        assert_eq!(follow(1, "{"), (Access::Closed, 0));
+        assert_eq!(follow(1, r#"{"iptables": false}"#), (Access::Proxied, 1));
+        assert_eq!(follow(2, "{"), (Access::Proxied, 1));
+        assert_eq!(follow(3, ""), (Access::Forwarded, 3));
+        assert_eq!(follow(4, "{"), (Access::Forwarded, 3));
     }
 }
