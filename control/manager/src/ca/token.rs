@@ -3,6 +3,7 @@
 //! `token_auth.rs` decides which tokens are valid for which role.
 
 use ring::digest::{SHA256, digest};
+use subtle::ConstantTimeEq;
 
 const PREFIX: &str = "SWMTKN-1-";
 const DIGEST_LEN: usize = 50;
@@ -53,14 +54,7 @@ pub fn parse(text: &str) -> Result<[u8; 32], InvalidToken> {
 
 /// Compares two tokens in a time that depends only on their lengths.
 pub fn constant_time_eq(presented: &str, stored: &str) -> bool {
-    if presented.len() != stored.len() {
-        return false;
-    }
-    let differing = presented
-        .bytes()
-        .zip(stored.bytes())
-        .fold(0u8, |sum, (a, b)| std::hint::black_box(sum | (a ^ b)));
-    differing == 0
+    presented.as_bytes().ct_eq(stored.as_bytes()).into()
 }
 
 /// Big-endian bytes as base 36, padded on the left with zeros.

@@ -5,6 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use md5::Md5;
 use sha1::{Digest, Sha1};
+use subtle::ConstantTimeEq;
 
 /// The highest bcrypt cost. Each step doubles the time of a check, and 14 takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;
@@ -64,23 +65,15 @@ impl Hash {
 
     pub fn verify(&self, password: &[u8]) -> bool {
         match self {
-            Hash::Md5 { magic, salt, hash } => {
-                constant_time_eq(md5_crypt(password, salt, magic).as_bytes(), hash.as_bytes())
-            }
-            Hash::Sha1(hash) => constant_time_eq(&Sha1::digest(password), hash),
+            Hash::Md5 { magic, salt, hash } => md5_crypt(password, salt, magic)
+                .as_bytes()
+                .ct_eq(hash.as_bytes())
+                .into(),
+            Hash::Sha1(hash) => Sha1::digest(password)[..].ct_eq(hash).into(),
             // bcrypt compares in constant time.
             Hash::Bcrypt(hash) => bcrypt::verify(password, hash).unwrap_or(false),
         }
     }
-}
-
-/// Compares in constant time.
-fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
-    let differences = left
-        .iter()
-        .zip(right)
-        .fold(0, |differences, (left, right)| differences | (left ^ right));
-    left.len() == right.len() && std::hint::black_box(differences) == 0
 }
 
 /// The MD5 method of FreeBSD's `crypt`, which Apache uses with `$apr1$` in place of `$1$`. Returns the hash
