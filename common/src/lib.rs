@@ -7,6 +7,7 @@
 //! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
 //! - Programs: [`hook`] runs a program that the user has configured.
 //! - Text: [`chain`] formats an error with its causes, and [`time_format`] a point in time.
+//!   [`socket_table`] parses the sockets in `/proc/net`.
 
 mod accept;
 pub mod address;
@@ -21,6 +22,7 @@ pub mod http;
 pub mod json_lines;
 pub mod limiter;
 mod remove_tree;
+pub mod socket_table;
 pub mod time_format;
 pub mod watch_channel;
 

@@ -3,18 +3,11 @@
 //! wait for ports to open and for connections to end.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
-/// The socket states in the `st` column (include/net/tcp_states.h).
-const ESTABLISHED: u8 = 1;
-const SYN_RECV: u8 = 3;
-const FIN_WAIT1: u8 = 4;
-/// The state of a closed TCP socket, and also of an unconnected UDP socket.
-const CLOSE: u8 = 7;
-const CLOSE_WAIT: u8 = 8;
-const LAST_ACK: u8 = 9;
-pub(super) const LISTEN: u8 = 10;
-const CLOSING: u8 = 11;
+use skep_common::socket_table::{
+    self, CLOSE, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, LAST_ACK, LISTEN, SYN_RECV, Socket,
+};
 
 /// The sockets of one network namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,84 +22,46 @@ pub struct Sockets {
 
 /// Parses the IPv4 and IPv6 socket tables. Skips lines that describe no socket.
 pub fn parse(tcp: &str, tcp6: &str) -> Sockets {
-    let lines: Vec<SocketEntry> = tcp.lines().chain(tcp6.lines()).filter_map(parse_line).collect();
-    let listening = lines.iter().filter(|l| l.state == LISTEN);
-    let all: BTreeSet<u16> = listening.clone().map(|l| l.port).collect();
-    let served = lines.iter().filter(|l| l.is_served(&all));
+    let sockets = Vec::from_iter([tcp, tcp6].into_iter().flat_map(socket_table::parse));
+    let listeners = sockets.iter().filter(|socket| socket.state == LISTEN);
+    let all = ports(listeners.clone().copied());
     Sockets {
-        open_connections: served.count(),
-        listening: listening.filter(|l| !l.loopback).map(|l| l.port).collect(),
+        open_connections: sockets.iter().filter(|socket| is_served(socket, &all)).count(),
+        listening: ports(listeners.copied().filter(is_exposed)),
     }
 }
 
 /// Returns the ports in one TCP or UDP table that accept clients from outside the container.
 pub fn server_ports(table: &str) -> BTreeSet<u16> {
-    let lines = table.lines().filter_map(parse_line);
-    let servers = lines.filter(|line| matches!(line.state, LISTEN | CLOSE) && !line.loopback);
-    servers.map(|line| line.port).collect()
+    ports(servers(table).filter(is_exposed))
 }
 
 /// Returns the ports of the servers in one TCP or UDP table that are bound to exactly this address.
 pub fn server_ports_at(table: &str, address: Ipv4Addr) -> BTreeSet<u16> {
-    // The local address follows the colon of the first column.
-    let local = format!(": {:08X}:", u32::from_ne_bytes(address.octets()));
-    let lines = table.lines().filter(|line| line.contains(&local));
-    let servers = lines
-        .filter_map(parse_line)
-        .filter(|line| matches!(line.state, LISTEN | CLOSE));
-    servers.map(|line| line.port).collect()
+    ports(servers(table).filter(|socket| socket.local.ip() == address))
 }
 
-pub(super) struct SocketEntry {
-    pub port: u16,
-    pub state: u8,
-    /// Bytes that the peer has not acknowledged. A FIN counts as one.
-    pub unacknowledged: u32,
-    pub loopback: bool,
+fn servers(table: &str) -> impl Iterator<Item = Socket> {
+    socket_table::parse(table).filter(|socket| matches!(socket.state, LISTEN | CLOSE))
 }
 
-impl SocketEntry {
-    /// Whether this is an open connection from outside the container to one of the ports `listening`.
-    pub fn is_served(&self, listening: &BTreeSet<u16>) -> bool {
-        !self.loopback && self.is_open() && listening.contains(&self.port)
-    }
-
-    fn is_open(&self) -> bool {
-        match self.state {
-            ESTABLISHED | SYN_RECV | CLOSE_WAIT => true,
-            FIN_WAIT1 | LAST_ACK | CLOSING => self.unacknowledged > 1,
-            _ => false,
-        }
-    }
+pub(super) fn ports(sockets: impl Iterator<Item = Socket>) -> BTreeSet<u16> {
+    sockets.map(|socket| socket.local.port()).collect()
 }
 
-/// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. An address is
-/// printed as 32-bit words in host byte order; the other fields are plain numbers.
-fn parse_line(text: &str) -> Option<SocketEntry> {
-    let mut fields = text.split_ascii_whitespace().skip(1);
-    let (address, port) = fields.next()?.split_once(':')?;
-    let state = fields.nth(1)?;
-    let (unacknowledged, _) = fields.next()?.split_once(':')?;
-    Some(SocketEntry {
-        port: u16::from_str_radix(port, 16).ok()?,
-        state: u8::from_str_radix(state, 16).ok()?,
-        unacknowledged: u32::from_str_radix(unacknowledged, 16).ok()?,
-        loopback: is_loopback(address)?,
-    })
+/// Whether peers outside the container can reach the socket's address.
+pub(super) fn is_exposed(socket: &Socket) -> bool {
+    !socket.local.ip().is_loopback()
 }
 
-/// Whether a hexadecimal address is in 127.0.0.0/8, ::1 or ::ffff:127.0.0.0/104. Returns `None` if it is
-/// malformed.
-fn is_loopback(address: &str) -> Option<bool> {
-    let words: Option<Vec<u32>> = (0..address.len() / 8)
-        .map(|n| u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok())
-        .collect();
-    let bytes: Vec<u8> = words?.into_iter().flat_map(u32::to_ne_bytes).collect();
-    let address = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+/// Whether the socket is an open connection from outside the container to one of the ports `listening`.
+pub(super) fn is_served(socket: &Socket, listening: &BTreeSet<u16>) -> bool {
+    let is_open = match socket.state {
+        ESTABLISHED | SYN_RECV | CLOSE_WAIT => true,
+        FIN_WAIT1 | LAST_ACK | CLOSING => socket.unacknowledged > 1,
+        _ => false,
     };
-    Some(address.to_canonical().is_loopback())
+    is_open && is_exposed(socket) && listening.contains(&socket.local.port())
 }
 
 #[cfg(test)]

@@ -9,9 +9,10 @@ use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_sock_diag::inet::nlas::Nla;
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
 use netlink_packet_sock_diag::{IPPROTO_TCP, SockDiagMessage};
+use skep_common::socket_table::{LISTEN, Socket};
 
 use super::netlink_message;
-use super::proc_net_tcp::{LISTEN, SocketEntry};
+use super::proc_net_tcp::{is_exposed, is_served, ports};
 
 /// An incoming TCP connection of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub struct Connection {
 
 /// The sockets from the responses to one or more requests.
 #[derive(Default)]
-pub struct Dump(Vec<(SocketEntry, Connection)>);
+pub struct Dump(Vec<(Socket, Connection)>);
 
 /// Builds the request for all TCP sockets of an address family, such as `AF_INET`.
 pub fn request(family: u8) -> Vec<u8> {
@@ -67,30 +68,33 @@ impl Dump {
 
     /// Returns the ports that accept clients from outside the container.
     pub fn server_ports(&self) -> BTreeSet<u16> {
-        let sockets = self.0.iter().map(|(socket, _)| socket);
-        let servers = sockets.filter(|socket| socket.state == LISTEN && !socket.loopback);
-        servers.map(|socket| socket.port).collect()
+        ports(self.listeners().filter(is_exposed))
+    }
+
+    fn listeners(&self) -> impl Iterator<Item = Socket> {
+        let sockets = self.0.iter().map(|(socket, _)| *socket);
+        sockets.filter(|socket| socket.state == LISTEN)
     }
 
     /// Returns the connections that [`super::proc_net_tcp::Sockets::open_connections`] counts.
     pub fn connections(&self) -> Vec<Connection> {
-        let listeners = self.0.iter().filter(|(socket, _)| socket.state == LISTEN);
-        let ports: BTreeSet<u16> = listeners.map(|(socket, _)| socket.port).collect();
-        let served = self.0.iter().filter(|(socket, _)| socket.is_served(&ports));
+        let listening = ports(self.listeners());
+        let served = self.0.iter().filter(|(socket, _)| is_served(socket, &listening));
         served.map(|(_, connection)| *connection).collect()
     }
 }
 
-fn parse_socket(message: SockDiagMessage) -> Option<(SocketEntry, Connection)> {
+fn parse_socket(message: SockDiagMessage) -> Option<(Socket, Connection)> {
     let SockDiagMessage::InetResponse(response) = message else {
         return None;
     };
     let header = &response.header;
-    let socket = SocketEntry {
-        port: header.socket_id.source_port,
+    let id = &header.socket_id;
+    let socket = Socket {
+        local: (id.source_address.to_canonical(), id.source_port).into(),
+        remote: (id.destination_address.to_canonical(), id.destination_port).into(),
         state: header.state,
         unacknowledged: header.send_queue,
-        loopback: header.socket_id.source_address.to_canonical().is_loopback(),
     };
     let info = response.nlas.iter().find_map(|attribute| match attribute {
         Nla::TcpInfo(info) => Some(info),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::iter::once;
 use std::net::{IpAddr, SocketAddr};
 
+use skep_common::socket_table::{self, CLOSE, LISTEN, Socket, TIME_WAIT};
 use skep_ebpf_common::flow_state::TCP;
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
 use skep_ebpf_common::{
@@ -13,10 +14,6 @@ use skep_ebpf_common::{
 
 use crate::core::map_contents::{address, ip_address};
 
-/// The state of a listening socket (include/net/tcp_states.h).
-const LISTEN: u8 = 10;
-/// The states in which a connection has ended: TIME-WAIT and CLOSED.
-const ENDED: [u8; 2] = [6, 7];
 /// A generation of the policy that is not the current one, so the flow's next packet is evaluated.
 const OUTDATED: u32 = u32::MAX;
 
@@ -32,11 +29,11 @@ pub struct OpenConnection {
 /// The local end is the server if its port has a listener. A stopping server has closed its listener, so that
 /// end also counts as the server if only the other one has an ephemeral port.
 pub fn parse(table: &str) -> Vec<OpenConnection> {
-    let sockets = || table.lines().filter_map(parse_socket);
-    let listeners = sockets().filter(|(state, _)| *state == LISTEN);
-    let ports: BTreeSet<u16> = listeners.map(|(_, [local, _])| local.port()).collect();
-    let open = sockets().filter(|(state, _)| *state != LISTEN && !ENDED.contains(state));
-    let connection = |(_, [local, remote]): (u8, [SocketAddr; 2])| {
+    let listeners = socket_table::parse(table).filter(|socket| socket.state == LISTEN);
+    let ports: BTreeSet<u16> = listeners.map(|socket| socket.local.port()).collect();
+    let open =
+        socket_table::parse(table).filter(|socket| !matches!(socket.state, LISTEN | TIME_WAIT | CLOSE));
+    let connection = |Socket { local, remote, .. }| {
         let is_server = ports.contains(&local.port())
             || local.port() < FIRST_EPHEMERAL_PORT && remote.port() >= FIRST_EPHEMERAL_PORT;
         let (client, server) = if is_server {
@@ -47,36 +44,6 @@ pub fn parse(table: &str) -> Vec<OpenConnection> {
         OpenConnection { client, server }
     };
     open.map(connection).collect()
-}
-
-/// Returns a socket's state, and its local and remote address. Returns `None` for a heading.
-fn parse_socket(line: &str) -> Option<(u8, [SocketAddr; 2])> {
-    let mut fields = line.split_whitespace().skip(1);
-    let local = parse_address(fields.next()?)?;
-    let remote = parse_address(fields.next()?)?;
-    let state = u8::from_str_radix(fields.next()?, 16).ok()?;
-    Some((state, [local, remote]))
-}
-
-/// The kernel prints an address as words of 32 bits in the machine's byte order.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (words, port) = text.split_once(':')?;
-    let mut octets: Vec<u8> = Vec::new();
-    for at in (0..words.len()).step_by(8) {
-        octets.extend(
-            u32::from_str_radix(words.get(at..at + 8)?, 16)
-                .ok()?
-                .to_ne_bytes(),
-        );
-    }
-    let ip = match <[u8; 4]>::try_from(octets.as_slice()) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(octets.as_slice()).ok()?),
-    };
-    Some(SocketAddr::new(
-        ip.to_canonical(),
-        u16::from_str_radix(port, 16).ok()?,
-    ))
 }
 
 /// The value of `Ip::digest_be` in the programs.
