@@ -163,10 +163,10 @@ pub fn build_deb(source: &Source, program: &Program, is_quick: bool) -> Result<P
     if staging.exists() {
         fs::remove_dir_all(&staging).with_context(|| format!("remove {}", staging.display()))?;
     }
-    install_stripped(program, &staging.join("usr/bin"), "skep")?;
+    install_stripped(program, &staging.join("usr/bin"), "skep", is_quick)?;
     for name in build_agent::COMPANIONS {
         let companion = Program::from_path(&build_agent::companion(&program.path, name)?)?;
-        install_stripped(&companion, &staging.join("usr/lib/skep"), name)?;
+        install_stripped(&companion, &staging.join("usr/lib/skep"), name, is_quick)?;
     }
     let share = staging.join("usr/share");
     let mut manuals = program.command();
@@ -194,12 +194,14 @@ pub fn build_deb(source: &Source, program: &Program, is_quick: bool) -> Result<P
     cargo_deb(source, program.architecture, is_quick)
 }
 
-/// Copies the program without its debug information, which is most of a debug build.
-fn install_stripped(program: &Program, dir: &Path, name: &str) -> Result<()> {
+/// Copies the program without its debug information, but with the symbols that name the functions in a backtrace.
+/// A quick package has no symbols either, because those of a debug build would slow down every installation.
+fn install_stripped(program: &Program, dir: &Path, name: &str, is_quick: bool) -> Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     let mut strip = Command::new(program.architecture.tool("strip"));
     strip
-        .args(["--strip-all", "--remove-section=.comment"])
+        .arg(if is_quick { "--strip-all" } else { "--strip-debug" })
+        .arg("--remove-section=.comment")
         .arg("-o")
         .arg(dir.join(name))
         .arg(&program.path);
@@ -275,7 +277,7 @@ fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Res
     if let Some(time) = source.time {
         cargo.env("SOURCE_DATE_EPOCH", time.to_string());
     }
-    cargo.args(["deb", "--package", "skep", "--no-build", "--locked"]);
+    cargo.args(["deb", "--package", "skep", "--no-build", "--no-strip", "--locked"]);
     if !architecture.is_native() {
         cargo.args(["--target", &architecture.rust_target()]);
         // dpkg-shlibdeps looks there. The programs of this machine skip libraries of another architecture.
@@ -340,6 +342,33 @@ fn quoted(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_panic_of_a_packaged_program_names_its_functions() {
+        const IS_CHILD: &str = "SKEP_TEST_PANIC";
+        if std::env::var_os(IS_CHILD).is_some() {
+            skep_process::lifecycle::abort_on_panic();
+            fail_on_purpose();
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let program = Program::from_path(&std::env::current_exe().unwrap()).unwrap();
+        install_stripped(&program, dir.path(), "copy", false).unwrap();
+        let mut child = Command::new(dir.path().join("copy"));
+        child.arg("a_panic_of_a_packaged_program").current_dir(&dir);
+        let output = child
+            .env(IS_CHILD, "1")
+            .env_remove("RUST_BACKTRACE")
+            .output()
+            .unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.contains("panicked at xtask/src/package.rs"), "{log}");
+        assert!(log.contains("package::tests::fail_on_purpose"), "{log}");
+    }
+
+    #[inline(never)]
+    fn fail_on_purpose() {
+        panic!("a test");
+    }
 
     #[test]
     fn a_packaged_page_links_to_packaged_pages_only() {

@@ -1,4 +1,4 @@
-//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the agent. The
+//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the process. The
 //! subcommands are in `commands.rs`.
 
 mod commands;
@@ -22,6 +22,7 @@ use crate::commands::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    abort_on_panic();
     let result = parse().and_then(|cli| run(cli.command));
     exit_code(result.and_then(|()| terminal::check_output()))
 }
@@ -34,7 +35,6 @@ fn run(command: Command) -> anyhow::Result<()> {
             disable_core_dumps()?;
             logging::init(&options.log)?;
             install_tls_provider()?;
-            abort_on_panic();
             installed::open_all();
             runtime.block_on(skep_node::agent::run(options))
         }
@@ -44,7 +44,6 @@ fn run(command: Command) -> anyhow::Result<()> {
             log,
         } => {
             logging::init(&log)?;
-            abort_on_panic();
             Ok(skep_wireguard::userspace_device::run(address, &control)?)
         }
         Command::Relay { socket, log } => {

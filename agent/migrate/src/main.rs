@@ -19,7 +19,7 @@ use clap::{Parser, Subcommand};
 use skep_client::endpoint::HostOptions;
 use skep_host::terminal;
 use skep_migrate_common::command::MigrateCommand;
-use skep_process::lifecycle::exit_code;
+use skep_process::lifecycle::{abort_on_panic, exit_code};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -42,6 +42,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    abort_on_panic();
     exit_code(run(Cli::parse()).and_then(|()| terminal::check_output()))
 }
 

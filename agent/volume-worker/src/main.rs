@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use skep_process::lifecycle::exit_code;
+use skep_process::lifecycle::{abort_on_panic, exit_code};
 use skep_process::logging::{self, LogOptions};
 use skep_volume_worker::backup_worker;
 
@@ -21,6 +21,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    abort_on_panic();
     exit_code(run(Command::parse()))
 }
 

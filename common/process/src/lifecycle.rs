@@ -1,5 +1,6 @@
 //! What the `main` function of a program does at its start and at its end.
 
+use std::backtrace::Backtrace;
 use std::io::{Write, stderr};
 use std::process::ExitCode;
 
@@ -15,12 +16,15 @@ pub fn install_tls_provider() -> anyhow::Result<()> {
     chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
 }
 
-/// Aborts the process on a panic, so that it is restarted instead of running half broken. The kernel
-/// keeps forwarding packets during the restart.
+/// Makes a panic print a backtrace and abort the process, so that it is restarted instead of running half
+/// broken. The kernel keeps forwarding packets during the restart.
 pub fn abort_on_panic() {
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        print(info);
+    std::panic::set_hook(Box::new(|info| {
+        let thread = std::thread::current();
+        let name = thread.name().unwrap_or("<unnamed>");
+        // The message comes first, because resolving the symbols needs memory and may fail.
+        print_error(&format!("thread '{name}' {info}"));
+        print_error(&format!("stack backtrace:\n{}", Backtrace::force_capture()));
         std::process::abort();
     }));
 }
@@ -30,7 +34,11 @@ pub fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     let Err(error) = result else {
         return ExitCode::SUCCESS;
     };
-    // Ignore a failed write to standard error, because there is nowhere else to report it.
-    drop(writeln!(stderr(), "skep: {}", sanitize(&format!("{error:#}"))));
+    print_error(&format!("skep: {error:#}"));
     ExitCode::FAILURE
+}
+
+fn print_error(text: &str) {
+    // Ignore a failed write to standard error, because there is nowhere else to report it.
+    drop(writeln!(stderr(), "{}", sanitize(text)));
 }
