@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use skep_host::io::process_memory::{disable_core_dumps, purge_eagerly};
 use skep_host::{docker_socket, terminal};
 use skep_node::{daemon, socket_relay};
-use skep_process::lifecycle::{abort_on_panic, exit_code, install_tls_provider};
+use skep_process::lifecycle::{
+    AGENT_WORKERS, DEFAULT_WORKERS, abort_on_panic, exit_code, install_tls_provider, runtime,
+};
 use skep_process::{installed, logging};
 
 use crate::commands::{
@@ -28,7 +30,10 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = runtime(match command {
+        Command::Agent(_) => AGENT_WORKERS,
+        _ => DEFAULT_WORKERS,
+    })?;
     match command {
         Command::Agent(options) => {
             purge_eagerly();

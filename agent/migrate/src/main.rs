@@ -19,7 +19,7 @@ use clap::{Parser, Subcommand};
 use skep_client::endpoint::HostOptions;
 use skep_host::terminal;
 use skep_migrate_common::command::MigrateCommand;
-use skep_process::lifecycle::{abort_on_panic, exit_code};
+use skep_process::lifecycle::{DEFAULT_WORKERS, abort_on_panic, exit_code, runtime};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -52,6 +52,6 @@ fn run(cli: Cli) -> anyhow::Result<()> {
     if !matches!(command, MigrateCommand::Serve) {
         cli.host.select();
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = runtime(DEFAULT_WORKERS)?;
     runtime.block_on(engine::run(command))
 }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use skep_process::lifecycle::{abort_on_panic, exit_code};
+use skep_process::lifecycle::{DEFAULT_WORKERS, abort_on_panic, exit_code, runtime};
 use skep_process::logging::{self, LogOptions};
 use skep_volume_worker::backup_worker;
 
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = runtime(DEFAULT_WORKERS)?;
     match command {
         Command::Backup => runtime.block_on(backup_worker::run()),
         Command::Transfer(log) => {

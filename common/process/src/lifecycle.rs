@@ -1,10 +1,32 @@
 //! What the `main` function of a program does at its start and at its end.
 
 use std::backtrace::Backtrace;
-use std::io::{Write, stderr};
+use std::io::{self, Write, stderr};
+use std::num::NonZero;
 use std::process::ExitCode;
 
+use tokio::runtime::{Builder, Runtime};
+
 use crate::sanitize::sanitize;
+
+/// The limit for the worker threads of the agent's runtime.
+pub const AGENT_WORKERS: usize = 8;
+/// The limit for the worker threads of every other runtime.
+pub const DEFAULT_WORKERS: usize = 2;
+
+/// Builds a runtime with one worker thread for each core, up to `max_workers`. Each thread costs memory, and
+/// no program has work for all cores of a large host.
+///
+/// # Errors
+/// Fails if the process cannot get threads or file descriptors.
+pub fn runtime(max_workers: usize) -> io::Result<Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let workers = cores.min(max_workers);
+    Builder::new_multi_thread()
+        .worker_threads(workers)
+        .enable_all()
+        .build()
+}
 
 /// Installs the process's TLS provider. Call this before anything that could pick another provider, because
 /// two providers in one process cause a panic.

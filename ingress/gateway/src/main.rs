@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use skep_gateway::io::{supervisor, worker};
 use skep_model::gateway::{HTTP_PORT, HTTPS_PORT, PROGRAM};
-use skep_process::lifecycle::{abort_on_panic, exit_code, install_tls_provider};
+use skep_process::lifecycle::{DEFAULT_WORKERS, abort_on_panic, exit_code, install_tls_provider, runtime};
 use skep_process::logging::{self, LogOptions};
 
 /// The allocator is mimalloc, because the C library's allocator took a tenth of the gateway's CPU time.
@@ -32,7 +32,7 @@ fn run(command: &Command) -> anyhow::Result<()> {
     logging::init(log)?;
     install_tls_provider()?;
     abort_on_panic();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = runtime(DEFAULT_WORKERS)?;
     match command {
         Command::Run(_) => Ok(runtime.block_on(supervisor::supervise(supervisor::Options {
             http: HTTP_PORT,
