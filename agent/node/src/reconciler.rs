@@ -33,6 +33,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+use tracing::Instrument;
 
 use crate::core::engine_outage::{EXIT_CHECK_INTERVAL, stopped_with_docker};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
@@ -58,7 +59,7 @@ use events::Event;
 use inspections::Inspections;
 use nat_removal::NatRemoval;
 use supervisor::Supervisor;
-use worker::{Outcome, Worker};
+use worker::{Outcome, Worker, task_span};
 
 /// How often all containers are listed, regardless of events.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
@@ -294,13 +295,18 @@ impl Reconciler {
     }
 
     fn execute(&mut self, action: Action, desired: &DesiredState) {
+        let span = task_span(action.task_id());
         if let Action::Report { task_id, mut status } = action {
+            let _entered = span.enter();
             if matches!(status.state(), TaskState::Complete | TaskState::Failed)
                 && self.worker.has_docker_stop(&task_id)
             {
                 status = stopped_with_docker(status);
             }
-            tracing::debug!(task = %task_id, message = %status.message, err = %status.err, "task");
+            let before = self.observed.statuses.get(&task_id);
+            if before.is_none_or(|before| (before.state, &before.err) != (status.state, &status.err)) {
+                tracing::info!(state = ?status.state(), err = status.err, "the task's status has changed");
+            }
             self.observed.statuses.insert(task_id, status);
             return;
         }
@@ -311,8 +317,8 @@ impl Reconciler {
         }
         let worker = self.worker.clone();
         let desired = desired.clone();
-        self.actions
-            .spawn(async move { (task_id, worker.perform(action, &desired).await) });
+        let perform = async move { (task_id, worker.perform(action, &desired).await) };
+        self.actions.spawn(perform.instrument(span));
     }
 
     fn handle_outcome(&mut self, task_id: TaskId, outcome: Outcome) {

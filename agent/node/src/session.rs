@@ -16,6 +16,7 @@ use skep_model::{AssignmentChanges, AssignmentsKind, Managers, NodeDescription};
 use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::task::TaskTracker;
+use tracing::{Instrument, Span};
 
 use crate::core::isolation;
 use crate::core::spare_assignments::SpareAssignments;
@@ -154,10 +155,18 @@ impl Session {
         statuses.mark_unchanged();
         applied.mark_unchanged();
         let mut resend = interval(RESEND_INTERVAL);
+        let mut span = Span::none();
         loop {
             let result = tokio::select! {
                 event = client.events.recv() => match event {
-                    Some(event) => self.handle_event(event, &client).await,
+                    Some(event) => {
+                        if let SessionEvent::Connected { manager } = &event {
+                            span = tracing::info_span!("session", %manager);
+                        } else if !self.connected {
+                            span = Span::none();
+                        }
+                        self.handle_event(event, &client).instrument(span.clone()).await
+                    }
                     None => Err("the session client ended".to_string()),
                 },
                 Ok(()) = self_report.changed() => self.send_node_status(&client).await,
@@ -180,7 +189,7 @@ impl Session {
     async fn handle_event(&mut self, event: SessionEvent, client: &SessionHandle) -> Result<(), String> {
         match event {
             SessionEvent::Connected { manager } => {
-                tracing::info!(%manager, "in session");
+                tracing::info!("in session");
                 self.connected = true;
                 self.reported = SentStatuses::default();
                 self.acknowledged = 0;

@@ -140,12 +140,12 @@ pub async fn remove_leftovers(store: &Store) -> Result<(), String> {
     })
 }
 
+#[tracing::instrument(name = "volume_job", skip_all, fields(id = %job.assignment().job.id))]
 async fn run_job(job: Job) {
     let requested = job.assignment().job;
-    let id = &requested.id;
     let kind = requested.kind().as_str();
     let volumes = &requested.volumes;
-    tracing::info!(%id, kind, ?volumes, "beginning a job on volumes");
+    tracing::info!(kind, ?volumes, "beginning a job on volumes");
     let work = async {
         let result = match requested.kind() {
             VolumeJobKind::Backup => save::run(&job).await,
@@ -158,7 +158,7 @@ async fn run_job(job: Job) {
             Ok(text) => (VolumeJobPhase::Done, truncate(text), String::new()),
             Err(error) => (VolumeJobPhase::Failed, String::new(), truncate(error.text)),
         };
-        tracing::info!(%id, kind, text, error, "a job on volumes has ended");
+        tracing::info!(kind, text, error, "a job on volumes has ended");
         job.report.send_modify(|report| {
             report.set_phase(phase);
             (report.status.text, report.status.error, report.status.done_bytes) = (text, error, 0);

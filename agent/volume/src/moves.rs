@@ -44,6 +44,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
     }
 }
 
+#[tracing::instrument(name = "volume_move", skip_all, fields(id = %assignment.borrow().id))]
 async fn run_move(context: NodeContext, listener: Listener, assignment: watch::Receiver<MoveAssignment>) {
     let MoveAssignment {
         id,
@@ -51,7 +52,7 @@ async fn run_move(context: NodeContext, listener: Listener, assignment: watch::R
         volumes,
         ..
     } = assignment.borrow().clone();
-    tracing::info!(%id, is_source, ?volumes, "taking part in a move of volumes");
+    tracing::info!(is_source, ?volumes, "taking part in a move of volumes");
     let status = watch::Sender::new(MoveStatus::default());
     let host = Host::new(context.clone(), listener, assignment.clone());
     let work = async {

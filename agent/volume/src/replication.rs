@@ -142,6 +142,7 @@ async fn reconcile<C, S>(
     }
 }
 
+#[tracing::instrument(name = "replication", skip_all, fields(id = %assignment.borrow().id))]
 async fn run_replication(
     context: NodeContext,
     listener: Listener,
@@ -157,7 +158,6 @@ async fn run_replication(
         ..
     } = assignment.borrow().clone();
     tracing::info!(
-        %id,
         is_source,
         ?volumes,
         peer = peer.name,

@@ -79,6 +79,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 
 use context::Api;
 use dashboard_stream::shared_state::Watch;
@@ -247,7 +248,9 @@ fn log_connection_end(ended: Result<(), BoxError>) {
 /// never left half done.
 async fn dispatch(api: Arc<Api>, request: Request<Incoming>) -> ApiResult {
     let is_change = route::is_mutation(request.method(), request.uri().path());
-    let work = async move { route::route_request(&api, request).await };
+    // The span has no query, because that can hold secrets, such as the arguments of a build.
+    let span = tracing::info_span!("request", method = %request.method(), path = request.uri().path());
+    let work = async move { route::route_request(&api, request).await }.instrument(span);
     if !is_change {
         return work.await;
     }

@@ -15,8 +15,9 @@ use skep_manager::Clock;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
-use super::worker::Worker;
+use super::worker::{Worker, task_span};
 use crate::core::engine_outage::{Outage, RESTART_GRACE, reports, to_stop};
 use crate::core::plan::Observed;
 use crate::io::container_process::{self, Process};
@@ -210,7 +211,7 @@ impl Supervisor {
             };
             self.stops.entry(container.id.clone()).or_insert_with(|| {
                 let stop = self.worker.clone().stop_process(container.clone(), process);
-                AbortOnDropHandle::new(tokio::spawn(stop))
+                AbortOnDropHandle::new(tokio::spawn(stop.instrument(task_span(&container.task_id))))
             });
         }
         let reports = reports(&desired, observed, &outage, Clock::default().now());

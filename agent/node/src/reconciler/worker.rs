@@ -144,6 +144,12 @@ impl Worker {
     }
 }
 
+/// The span of all work for a task. A search of the log for the task's id then also finds the messages of
+/// pulls, volumes and networks.
+pub fn task_span(task_id: &TaskId) -> tracing::Span {
+    tracing::info_span!("task", id = %task_id)
+}
+
 /// Whether the task is on the host network, where its sockets cannot be distinguished from the host's.
 fn uses_host_network(task: &TaskAssignment) -> bool {
     let mut networks = task.networks.iter();

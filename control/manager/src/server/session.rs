@@ -8,6 +8,7 @@ use skep_orchestrator::feature_level;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
+use tracing::Instrument;
 
 use super::authorization::{caller, source};
 use super::node_limits::Budget;
@@ -96,7 +97,8 @@ impl Dispatcher for ServerState {
         };
         let leader_runner = self.leader_runner.clone();
         let id = session.id;
-        tokio::spawn(async move {
+        let span = tracing::info_span!("session", %node_id);
+        let handle_messages = async move {
             let dispatcher = &leader_runner.dispatcher;
             if let Some(node_status) = session.pending_status {
                 let message = AgentMessage::Status(node_status);
@@ -112,17 +114,14 @@ impl Dispatcher for ServerState {
                     Ok(Some(message)) => dispatcher.handle_message(&node_id, id, message).await,
                     Ok(None) => break,
                     Err(status) => {
-                        tracing::info!(
-                            node_id = node_id.as_str(),
-                            error = status.message(),
-                            "a node's session failed"
-                        );
+                        tracing::info!(error = status.message(), "a node's session failed");
                         break;
                     }
                 }
             }
             dispatcher.close(&node_id, id);
-        });
+        };
+        tokio::spawn(handle_messages.instrument(span));
         // Send the welcome message before any log or tunnel request.
         let welcome = tokio_stream::iter(session.messages.recv().await);
         let split = move |message| {

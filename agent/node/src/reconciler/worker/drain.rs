@@ -55,7 +55,7 @@ impl Source for StoppingTask<'_> {
     fn connections(&self) -> Vec<Connection> {
         let namespace = format!("/proc/{}/ns/net", self.pid);
         tcp_diag::connections(Path::new(&namespace)).unwrap_or_else(|error| {
-            tracing::warn!(task = %self.id, error = %chain(&error), "cannot wait for transfers");
+            tracing::warn!(error = %chain(&error), "cannot wait for transfers");
             Vec::new()
         })
     }
@@ -82,7 +82,7 @@ impl Worker {
         };
         let [open, transfer] = [remaining, transfer_remaining].map(Duration::from_millis);
         if !drain(&task, open, transfer).await {
-            tracing::info!(task = %id, "stops with connections left");
+            tracing::info!("the task stops with connections left");
         }
         Outcome::Drained
     }

@@ -188,7 +188,7 @@ impl Worker {
         let deadline = Duration::from_millis(LISTEN_DEADLINE_MS);
         tokio::select! {
             () = listens => {}
-            () = tokio::time::sleep(deadline) => tracing::info!(task = %task_id, "does not listen yet"),
+            () = tokio::time::sleep(deadline) => tracing::info!("the task does not listen yet"),
             () = self.wait_until_cancelled(task_id) => {}
         }
         Outcome::Listening

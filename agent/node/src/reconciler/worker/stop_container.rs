@@ -50,10 +50,10 @@ impl Worker {
                 self.drain(task_id, process.pid(), open, transfer).await;
             }
         }
-        tracing::info!(task = %task_id, "stopping a task without the Docker Engine");
+        tracing::info!("stopping a task without the Docker Engine");
         let send = |signal| {
             if let Err(error) = process.signal(signal) {
-                tracing::warn!(task = %task_id, %signal, error = %chain(&error), "cannot signal the process of a task");
+                tracing::warn!(%signal, error = %chain(&error), "cannot signal the process of a task");
             }
         };
         send(stop_signal(&container.stop_signal));
