@@ -22,6 +22,10 @@ pub const TESTS: &[Test<Cluster>] = &[
         "subnet_conflict_with_host_is_reported",
         subnet_conflict_with_host_is_reported,
     ),
+    slow(
+        "skep_test_network_finds_broken_offloads",
+        skep_test_network_finds_broken_offloads,
+    ),
     gate(
         "skep_test_network_runs_all_checks_and_cleans_up",
         skep_test_network_runs_all_checks_and_cleans_up,
@@ -266,4 +270,33 @@ fn skep_test_network_runs_all_checks_and_cleans_up(cluster: &Cluster) -> Result<
         Ok(Some(()))
     })?;
     Ok(())
+}
+
+/// The switch drops what the card of `node3` would damage. The test cards never split a packet.
+fn skep_test_network_finds_broken_offloads(cluster: &Cluster) -> Result<()> {
+    let fails_with = |failure: &str| {
+        let tested = cluster.node(1).skep_output(&["test", "network"])?;
+        let expected = [failure, "card of node3 may", "ethtool -K INTERFACE tx off"];
+        ensure!(
+            tested.code != 0 && expected.iter().all(|text| tested.stdout.contains(text)),
+            "{tested}"
+        );
+        Ok(())
+    };
+    let vxlan = "ip saddr 192.168.50.3 udp dport 4789";
+    let switch = SwitchRules::add(cluster, &[&format!("{vxlan} meta length > 1600 drop")])?;
+    fails_with("node3 reaches node1, node2 only very slowly")?;
+
+    // The advice helps, and a slow link passes.
+    let node = cluster.node(3);
+    let advised = Cleanup(node, "ethtool -K eth0 tx on; tc qdisc delete dev eth0 root");
+    let slow_link = "tc qdisc add dev eth0 root tbf rate 2mbit burst 8kb latency 500ms";
+    node.exec(&["sh", "-c", &format!("ethtool -K eth0 tx off && {slow_link}")])?
+        .ok()?;
+    cluster.node(1).skep(&["test", "network"])?;
+    drop((advised, switch));
+
+    // The protocol of the inner IPv4 header follows 8 bytes of UDP, 8 of VXLAN, 14 of Ethernet and 9 of IP.
+    let _switch = SwitchRules::add(cluster, &[&format!("{vxlan} @th,312,8 6 drop")])?;
+    fails_with("node1 does not reach node3 on an overlay network")
 }

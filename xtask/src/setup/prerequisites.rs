@@ -438,6 +438,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         is_installed: || in_path("keepalived"),
     },
     Prerequisite {
+        purpose: Purpose::Tests,
+        name: "ethtool",
+        reason: "turns off the offloads of a node's network card",
+        source: Source::Packages(&["ethtool"]),
+        is_installed: || in_path("ethtool"),
+    },
+    Prerequisite {
         purpose: Purpose::Benches,
         name: "ethtool",
         reason: "turns off segmentation offload, for streams between nodes",

@@ -4,6 +4,7 @@
 
 pub mod peer;
 mod report;
+mod segmentation;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -17,6 +17,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::segmentation::{DISCARD_PORT, discard, is_lost, loses_large_packets};
+
 /// The names of the two test services that run this program.
 pub const PLAIN: &str = "skep-test-plain";
 pub const ENCRYPTED: &str = "skep-test-encrypted";
@@ -60,6 +62,8 @@ pub struct PeerReport {
     pub node: String,
     /// Maps each container address from DNS to the connection's error. The error is empty on success.
     pub tasks: BTreeMap<String, String>,
+    /// The addresses in `tasks` to which large packets are lost (`segmentation.rs`).
+    pub loses_large_packets: BTreeSet<String>,
     /// The error of each connection to the virtual IP. It is empty on success.
     pub vip: Vec<String>,
     /// Maps each target outside this node to the connection's error. The error is empty on success.
@@ -79,26 +83,32 @@ pub struct SourceAddress {
 /// The listener cannot be set up.
 pub async fn run(peer: PeerOptions) -> anyhow::Result<()> {
     let mut stop = signal(SignalKind::terminate())?;
-    // The IPv6 address accepts both IPv6 and IPv4 clients. The IPv4 address is the fallback for kernels
-    // without IPv6.
-    let addresses: [SocketAddr; 2] = [
-        (Ipv6Addr::UNSPECIFIED, PORT).into(),
-        (Ipv4Addr::UNSPECIFIED, PORT).into(),
-    ];
-    let listener = TcpListener::bind(&addresses[..])
-        .await
-        .context("listen on port 80")?;
+    // A client that has reached `PORT` expects the other port to be open too.
+    let discarding = listen(DISCARD_PORT).await?;
+    let listener = listen(PORT).await?;
     let node_name = std::env::var(NODE_ENV).with_context(|| format!("read {NODE_ENV}"))?;
     tokio::spawn(async move {
         let handle = |stream, _| respond(stream);
         accept(&listener, &mut JoinSet::new(), handle).await
     });
+    tokio::spawn(async move { accept(&discarding, &mut JoinSet::new(), |stream, _| discard(stream)).await });
     tokio::select! {
         _ = stop.recv() => return Ok(()),
         report = run_checks(&peer, node_name) => say!("{}", serde_json::to_string(&report)?),
     }
     stop.recv().await;
     Ok(())
+}
+
+async fn listen(port: u16) -> anyhow::Result<TcpListener> {
+    // The IPv6 address accepts both IPv6 and IPv4 clients. The IPv4 address is the fallback for kernels
+    // without IPv6.
+    let addresses: [SocketAddr; 2] = [
+        (Ipv6Addr::UNSPECIFIED, port).into(),
+        (Ipv4Addr::UNSPECIFIED, port).into(),
+    ];
+    let listener = TcpListener::bind(&addresses[..]).await;
+    listener.with_context(|| format!("listen on port {port}"))
 }
 
 async fn respond(mut stream: TcpStream) {
@@ -117,26 +127,42 @@ async fn run_checks(peer: &PeerOptions, node: String) -> PeerReport {
         addresses.extend(resolve(&format!("tasks.{}", peer.service)).await);
         sleep(POLL_INTERVAL).await;
     }
-    let tasks = join_all(addresses.into_iter().map(|address| async move {
-        let error = probe(address).await.err().unwrap_or_default();
-        (address.ip().to_string(), error)
-    }));
+    let tasks =
+        join_all(addresses.into_iter().map(|address| async move {
+            (address.ip().to_string(), check_task(&peer.service, address).await)
+        }));
     let (tasks, egress) = tokio::join!(tasks, egress(peer, &node));
     let vip = resolve(&peer.service).await;
     let vip = match vip.first() {
         Some(vip) => join_all((0..peer.count).map(|_| probe(*vip))).await,
         None => vec![Err(format!("the name {} has no address", peer.service))],
     };
+    let lossy = tasks.iter().filter(|(_, result)| *result == Ok(true));
     PeerReport {
         service: peer.service.clone(),
         node,
-        tasks: tasks.into_iter().collect(),
+        loses_large_packets: lossy.map(|(address, _)| address.clone()).collect(),
+        tasks: tasks
+            .into_iter()
+            .map(|(address, result)| (address, result.err().unwrap_or_default()))
+            .collect(),
         egress,
         vip: vip
             .into_iter()
             .map(|result| result.err().unwrap_or_default())
             .collect(),
     }
+}
+
+/// Connects to another test container. Returns whether large packets to it are lost.
+async fn check_task(service: &str, address: SocketAddr) -> Result<bool, String> {
+    probe(address).await?;
+    // WireGuard splits large packets before the card sees them.
+    if service == ENCRYPTED {
+        return Ok(false);
+    }
+    let address = SocketAddr::new(address.ip(), DISCARD_PORT);
+    loses_large_packets(|form| retry(RETRY_PERIOD, move || is_lost(address, form))).await
 }
 
 /// Tests outbound connections. A connection to another node's address takes the same path as one to the

@@ -111,14 +111,14 @@ impl Results {
         for entry in &self.entries {
             if let ClientAddress::Replaced(seen) = entry.client {
                 failures.push(format!(
-                    "{}: tasks see clients of the published port {} as {seen}",
+                    "{}: tasks see this host as {seen} when it connects to the published port {}",
                     entry.node, entry.address
                 ));
             }
             let failed: Vec<&String> = entry.errors.iter().filter(|error| !error.is_empty()).collect();
             if let Some(error) = failed.first() {
                 failures.push(format!(
-                    "{}: {} of {} connections to the published port {} failed: {error}",
+                    "{}: {} of {} connections from this host to the published port {} failed: {error}",
                     entry.node,
                     failed.len(),
                     entry.errors.len(),
@@ -152,6 +152,15 @@ impl Results {
                 failures.push(format!("{node} does not reach {other} on {network}: {error}"));
             }
         }
+        let receivers = report.loses_large_packets.iter();
+        let receivers = receivers.filter_map(|address| Some(self.addresses.get(address)?.as_str()));
+        let receivers = Vec::from_iter(BTreeSet::from_iter(receivers));
+        if !receivers.is_empty() {
+            failures.push(format!(
+                "{node} reaches {} only very slowly on {network}: packets that its network card should split into segments are lost",
+                receivers.join(", ")
+            ));
+        }
         for (target, error) in report.egress.iter().filter(|(_, error)| !error.is_empty()) {
             failures.push(format!(
                 "{node}: its containers do not reach {target} outside of the node: {error}"
@@ -162,9 +171,32 @@ impl Results {
             let count = failed.len();
             let all = report.vip.len();
             failures.push(format!(
-                "{node}: {count} of {all} connections to a virtual IP on {network} failed: {error}"
+                "{node}: {count} of {all} connections from its container to a virtual IP on {network} failed: {error}"
             ));
         }
+    }
+
+    /// Returns the nodes whose network cards probably damage VXLAN packets. A broken checksum offload loses TCP,
+    /// but not the hosts' own test packets. Either end may be at fault, so those in the most failures are named.
+    fn offload_suspects(&self) -> BTreeSet<&str> {
+        let mut failures = BTreeMap::<&str, usize>::new();
+        let mut suspects = BTreeSet::new();
+        for report in self.reports.iter().filter(|report| report.service == PLAIN) {
+            suspects.extend((!report.loses_large_packets.is_empty()).then_some(report.node.as_str()));
+            let failed = report.tasks.iter().filter(|(_, error)| !error.is_empty());
+            let others = failed.filter_map(|(address, _)| self.addresses.get(address));
+            for other in others.filter(|other| **other != report.node && self.report(other, PLAIN).is_some())
+            {
+                *failures.entry(&report.node).or_default() += 1;
+                *failures.entry(other).or_default() += 1;
+            }
+        }
+        if self.problems.is_empty() && self.diagnosis_error.is_none() {
+            let max = failures.values().max().copied();
+            let worst = failures.into_iter().filter(|(_, count)| Some(*count) == max);
+            suspects.extend(worst.map(|(node, _)| node));
+        }
+        suspects
     }
 
     fn client_address(&self, node: &str) -> ClientAddress {
@@ -282,6 +314,13 @@ pub fn format_results(results: &Results) -> String {
         Some(error) => format!("the hosts' own diagnoses are missing: {error}"),
         None => format_diagnoses(&results.problems),
     });
+    let suspects = Vec::from_iter(results.offload_suspects());
+    if !suspects.is_empty() {
+        parts.push(format!(
+            "the network card of {} may damage VXLAN packets, as some virtual cards do. Try this there, with the interface that has the node's address. It lasts until the next boot:\n  sudo ethtool -K INTERFACE tx off",
+            suspects.join(", ")
+        ));
+    }
     parts.join("\n\n")
 }
 
@@ -306,7 +345,7 @@ mod tests {
                     })
                     .collect(),
                 vip: vec![String::new(); 3],
-                egress: BTreeMap::new(),
+                ..PeerReport::default()
             })
         });
         Results {
@@ -357,10 +396,25 @@ mod tests {
             results.failures(),
             [
                 "a: its containers do not reach example.com:443 outside of the node: no response",
-                "b: tasks see clients of the published port 10.0.0.2:80 as 10.0.0.2",
+                "b: tasks see this host as 10.0.0.2 when it connects to the published port 10.0.0.2:80",
             ]
         );
         assert!(format_results(&results).contains("the client's address on c:"));
+    }
+
+    #[test]
+    fn the_node_with_a_broken_offload_is_named() {
+        let mut slow = results(&[]);
+        slow.reports[1].loses_large_packets.insert(format!("{PLAIN}.c"));
+        assert!(slow.failures()[0].starts_with("b reaches c only very slowly"));
+        let silent = results(&[("a", "b"), ("b", "a"), ("b", "c"), ("c", "b")]);
+        for results in [slow, silent] {
+            let text = format_results(&results);
+            assert!(
+                text.contains("card of b may") && text.ends_with("tx off"),
+                "{text}"
+            );
+        }
     }
 
     #[test]
