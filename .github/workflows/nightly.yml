@@ -16,6 +16,16 @@ jobs:
     with:
       all: true
 
+  # The snapshot in the repository lacks the newest advisories. This command replaces it with the live database, and checks again.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo xtask advisories
+
   # The README's two commands, as the runner's user and with the runner's own Docker and rustup.
   ubuntu:
     runs-on: ubuntu-24.04

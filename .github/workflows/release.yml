@@ -15,8 +15,18 @@ jobs:
     with:
       all: true
 
+  # The snapshot in the repository lacks the newest advisories. This command replaces it with the live database, and checks again.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo xtask advisories
+
   files:
-    needs: test
+    needs: [test, advisories]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     environment: release

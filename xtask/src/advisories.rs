@@ -10,6 +10,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use jiff::ZonedDateTime;
+use jiff::civil::Date;
 use semver::{Version, VersionReq};
 use skep_tests::{target_dir, workspace};
 use toml::de::{DeTable, DeValue};
@@ -44,10 +46,8 @@ pub fn refresh(from: Option<&Path>) -> Result<()> {
         }
     }
     advisories.sort();
-    let dates = advisories.iter().filter_map(|line| line.split('\t').nth(1));
-    let newest = dates
-        .max()
-        .with_context(|| format!("{} has no advisories", crates.display()))?;
+    let newest =
+        newest_date(advisories.iter().map(String::as_str)).with_context(|| crates.display().to_string())?;
     let text = format!(
         "# Made by `cargo xtask advisories` from {DATABASE_URL}. The newest advisory is of {newest}.\n\
          # The database is in the public domain (CC0-1.0). A line with a link comes from there, under CC-BY-4.0, and is shortened.\n\
@@ -71,6 +71,24 @@ pub fn check() -> Result<()> {
         bail!("advisories:\n  {}", problems.join("\n  "));
     }
     Ok(())
+}
+
+/// Prints how old the snapshot's newest advisory is.
+pub fn print_age() -> Result<()> {
+    let snapshot = fs::read_to_string(workspace().join(SNAPSHOT_FILE));
+    let newest = newest_date(content_lines(
+        &snapshot.with_context(|| format!("read {SNAPSHOT_FILE}"))?,
+    ))?;
+    let days = (ZonedDateTime::now().date() - newest).get_days();
+    step::print_line(&format!(
+        "The newest advisory in {SNAPSHOT_FILE} is {days} days old. `cargo xtask advisories` refreshes it."
+    ));
+    Ok(())
+}
+
+fn newest_date<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Date> {
+    let newest = lines.filter_map(|line| line.split('\t').nth(1)).max();
+    Ok(newest.context("there are no advisories")?.parse()?)
 }
 
 /// Converts one file of the database to a line of the snapshot. Returns `None` if the advisory was withdrawn.

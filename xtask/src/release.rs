@@ -64,6 +64,7 @@ pub fn run(options: &Options) -> Result<()> {
     let git = Git::new(workspace());
     let state = repo_state(&git, version)?;
     checks::check(version, &state)?;
+    crate::advisories::print_age()?;
     let is_new = state.tagged.is_none();
     ensure!(
         !(is_new && options.no_test),
