@@ -43,6 +43,25 @@ jobs:
           found=$(find . ~/.cargo ~/.rustup -user root)
           [ -z "$found" ] || { echo "$found"; exit 1; }
 
+  # The parts of a crate share their coverage counters, so they run one after the other.
+  guided-fuzzers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Make the Debian image
+        run: docker build --tag skep-build .github
+      - name: Fuzz
+        run: |
+          docker run --rm --init --privileged --cgroupns=host --volume /var/lib --volume "$PWD:/skep" \
+            --env SEED=$((GITHUB_RUN_NUMBER * 100000000)) --env RUSTC_WORKSPACE_WRAPPER=/skep/tests/fuzz/instrument.sh skep-build bash -c '
+              for part in api rpc labels requests frames dns probe standby; do
+                cargo xtask test fuzz --part "$part" --minutes 10 --seed "$SEED" || failed=1
+              done
+              exit "${failed-0}"'
+
   more:
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
@@ -57,7 +76,7 @@ jobs:
             arguments: test properties --part volume_model --minutes 60 --seed $SEED
           - name: properties
             arguments: test properties --minutes 60 --seed $SEED
-          # The time counts for each crate with fuzzers.
+          # The time counts for each crate with fuzzers. This job includes those in the kernel, which have no coverage.
           - name: fuzzers
             arguments: test fuzz --minutes 10 --seed $SEED
           - name: each test alone
