@@ -169,3 +169,16 @@ fn an_unpinned_replica_may_keep_the_data_that_a_backup_replaces() {
     let rejoin = [Deploy(DUMP), Rejoin(0), Scale(DB, 2), Rejoin(1)];
     assert_eq!(Model::new(true).play(&[rollback, rejoin].concat()), [""; 0]);
 }
+
+#[test]
+fn the_choice_of_an_empty_start_holds_after_its_node_is_lost() {
+    let protect = Protect {
+        has_backups: true,
+        has_copies: false,
+    };
+    let choose = [protect, Deploy(DB), Settle, StartWithoutData(0), FollowAdvice(1)];
+    assert_eq!(
+        Model::new(true).play(&[&choose[..], &[PowerOff(0)]].concat()),
+        [""; 0]
+    );
+}

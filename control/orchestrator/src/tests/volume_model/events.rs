@@ -14,6 +14,7 @@ use crate::volume::backups::policy::Policy;
 use crate::volume::data_choice::{self, Choice};
 use crate::volume::replication::{failover, policy};
 use crate::volume_data::local_volumes;
+use crate::volume_data::records::candidates::missing_on;
 use crate::volume_data::records::group::VolumeGroup;
 
 pub const SERVICES: [(&str, &[&str]); 3] = [("db", &["a", "b"]), ("dump", &["b"]), ("app", &["c"])];
@@ -556,7 +557,14 @@ impl Model {
         if !self.apply(Change::ChooseVolume(chosen.clone())) {
             return false;
         }
-        for VolumeRecord { id, name, users, .. } in VolumeGroup::for_volume(&state, record).volumes {
+        let group = VolumeGroup::for_volume(&state, record);
+        if chosen.source() == VolumeSource::Existing {
+            // The person was told that these start empty, even if their disk has returned since the last report.
+            for missing in missing_on(&group, &chosen.node_id) {
+                self.oracle.accept(&missing.users, &missing.name, None);
+            }
+        }
+        for VolumeRecord { id, name, users, .. } in group.volumes {
             let on_node = self
                 .host_of(&chosen.node_id)
                 .and_then(|host| self.hosts[host].data(name));
