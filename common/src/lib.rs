@@ -5,7 +5,7 @@
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
 //! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
 //! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
-//! - Programs: [`hook`] runs a program that the user has configured.
+//! - Programs: [`hook`] runs a program that the user has configured. [`version`] has the version of this build.
 //! - Text: [`chain`] formats an error with its causes, and [`time_format`] a point in time.
 //!   [`socket_table`] parses the sockets in `/proc/net`.
 
@@ -24,6 +24,7 @@ pub mod limiter;
 mod remove_tree;
 pub mod socket_table;
 pub mod time_format;
+pub mod version;
 pub mod watch_channel;
 
 pub use accept::{Listener, accept, next_connection};

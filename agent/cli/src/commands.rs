@@ -62,7 +62,7 @@ pub mod volume;
 
 /// Docker Swarm mode on an eBPF data plane.
 #[derive(Debug, Parser)]
-#[command(name = "skep", version, about)]
+#[command(name = "skep", version = skep_common::version::get(), about)]
 pub struct Cli {
     #[command(flatten)]
     host: HostOptions,

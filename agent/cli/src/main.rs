@@ -24,6 +24,7 @@ use crate::commands::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    skep_common::init_version!();
     abort_on_panic();
     let result = parse().and_then(|cli| run(cli.command));
     exit_code(result.and_then(|()| terminal::check_output()))

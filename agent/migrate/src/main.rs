@@ -26,7 +26,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The migration from Docker Swarm to Skep; started by `skep migrate`.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = skep_common::version::get())]
 struct Cli {
     #[command(flatten)]
     host: HostOptions,
@@ -42,6 +42,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    skep_common::init_version!();
     abort_on_panic();
     exit_code(run(Cli::parse()).and_then(|()| terminal::check_output()))
 }

@@ -12,7 +12,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Works on the contents of volumes; started by Skep's agent.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = skep_common::version::get())]
 enum Command {
     /// Work on the repository of backups
     Backup,
@@ -21,6 +21,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    skep_common::init_version!();
     abort_on_panic();
     exit_code(run(Command::parse()))
 }

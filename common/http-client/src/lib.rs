@@ -9,9 +9,6 @@ use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response, Url};
 use rustls::crypto::ring::default_provider;
 
-/// The value of the `User-Agent` header, which ACME requires (RFC 8555, 6.1).
-const USER_AGENT_VALUE: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
-
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("there is no certificate in PEM among the roots for the server")]
@@ -51,7 +48,8 @@ pub fn client(url: &str, roots: Option<&[u8]>) -> Result<ClientBuilder, HttpErro
     // installed.
     default_provider().install_default().ok();
     let mut builder = Client::builder()
-        .user_agent(USER_AGENT_VALUE)
+        // ACME requires this header (RFC 8555, 6.1).
+        .user_agent(format!("skep/{}", skep_common::version::get()))
         .redirect(Policy::none());
     if is_loopback(url) {
         builder = builder.no_proxy();

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use skep_common::chain;
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// How long a program may take to print its version. The limit is generous, because a host that boots is busy.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_VERSION_BYTES: u64 = 256;
@@ -76,7 +75,8 @@ impl Program {
         }
         let skep = std::env::current_exe().map_err(ProgramError::Directory)?;
         let path = directory(&skep).join(self.name());
-        let opened = OpenProgram::new(path, &format!("{} {VERSION}", self.name()))?;
+        let expected = format!("{} {}", self.name(), skep_common::version::get());
+        let opened = OpenProgram::new(path, &expected)?;
         Ok(slot.get_or_init(|| opened))
     }
 }

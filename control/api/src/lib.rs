@@ -277,10 +277,8 @@ async fn handle(api: Arc<Api>, request: Request<Incoming>) -> Response<Body> {
         .entry("docker-experimental")
         .or_insert(HeaderValue::from_static("false"));
     headers.insert("Ostype", HeaderValue::from_static("linux"));
-    headers.entry(SERVER).or_insert(HeaderValue::from_static(concat!(
-        "Skep/",
-        env!("CARGO_PKG_VERSION"),
-        " (linux)"
-    )));
+    if let Ok(server) = HeaderValue::from_str(&format!("Skep/{} (linux)", skep_common::version::get())) {
+        headers.entry(SERVER).or_insert(server);
+    }
     response
 }

@@ -84,15 +84,15 @@ fn swarm_header(membership: &Membership) -> &'static str {
 pub async fn version(api: &Api) -> ApiResult {
     refresh(api).await;
     let api_version = advertised_version(api).to_string();
-    let skep =
-        json!({"Name": "Skep", "Version": env!("CARGO_PKG_VERSION"), "Details": {"ApiVersion": api_version}});
+    let own = skep_common::version::get();
+    let skep = json!({"Name": "Skep", "Version": own, "Details": {"ApiVersion": api_version}});
     let mut version = match api.engine.get("/version").await {
         Ok((_, version)) => version,
         Err(error) => {
             tracing::debug!(error = %chain(&error), "/version without the Engine's part");
             json!({
                 "Platform": {"Name": "Skep"},
-                "Version": env!("CARGO_PKG_VERSION"),
+                "Version": own,
                 "Os": "linux",
                 "Arch": go_arch(),
                 "Components": [],

@@ -15,7 +15,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The HTTP gateway of Skep; started by `skep gateway on`.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = skep_common::version::get())]
 enum Command {
     /// Run the gateway's supervisor, the first process in its container
     Run(LogOptions),
@@ -24,6 +24,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    skep_common::init_version!();
     exit_code(run(&Command::parse()))
 }
 

@@ -131,8 +131,9 @@ fn settings_of_the_swarm_are_updated(fixture: &Fixture) -> Result<()> {
         "2160h",
     ])?;
     let level = fixture.node(2).skep(&["upgrade", "finish"])?;
-    let version = concat!("every node runs Skep ", env!("CARGO_PKG_VERSION"));
-    ensure!(level.starts_with(version), "{level}");
+    let version = fixture.node(2).skep(&["--version"])?;
+    let expected = version.replace("skep ", "every node runs Skep ");
+    ensure!(level.starts_with(&expected), "{level}");
     ensure!(level.ends_with("the newest that its nodes know"), "{level}");
     Ok(())
 }

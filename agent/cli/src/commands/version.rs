@@ -6,8 +6,6 @@ use skep_model::api::status::Status;
 
 use super::json;
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
-
 /// # Errors
 /// The agent cannot be reached. This program's version is printed anyway, as `docker version` does.
 pub async fn run(format: Format) -> anyhow::Result<()> {
@@ -17,13 +15,14 @@ pub async fn run(format: Format) -> anyhow::Result<()> {
         .as_ref()
         .ok()
         .and_then(|status| status.engine.version.as_ref());
-    let mut lines = vec![format!("client  {VERSION}")];
+    let client = skep_common::version::get();
+    let mut lines = vec![format!("client  {client}")];
     if let Some(agent) = agent {
         lines.push(format!("agent   {agent} at {}", Endpoint::current()?));
     }
     lines.extend(docker.map(|docker| format!("Docker  {docker}")));
     let versions = json::Versions {
-        client: VERSION,
+        client,
         agent: agent.cloned(),
         docker: docker.cloned(),
     };

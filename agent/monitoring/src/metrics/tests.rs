@@ -33,7 +33,7 @@ fn golden_dir() -> PathBuf {
 }
 
 fn check(name: &str, text: TextEncoder) {
-    let text = text.finish().replace(env!("CARGO_PKG_VERSION"), "VERSION");
+    let text = text.finish().replace(skep_common::version::get(), "VERSION");
     let path = golden_dir().join(name);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &text).unwrap();

@@ -288,7 +288,7 @@ impl SelfReport {
                 paused_tasks: self.paused_tasks.clone(),
                 unreachable_services: self.unreachable_services.clone(),
                 address_conflicts: self.address_conflicts.clone(),
-                agent_version: env!("CARGO_PKG_VERSION").to_string(),
+                agent_version: skep_common::version::get().to_string(),
                 is_engine_down: self.is_engine_down,
                 is_engine_lost: self.is_engine_lost,
                 is_partial: engine.is_none(),
@@ -433,7 +433,7 @@ mod tests {
         let hello = self_report.node_status(&NodeStatus::default(), Some(engine));
         let description = hello.description.unwrap();
         assert_eq!((description.hostname.as_str(), description.mtu), ("a", 1450));
-        assert_eq!(description.agent_version, env!("CARGO_PKG_VERSION"));
+        assert_eq!(description.agent_version, skep_common::version::get());
         assert_eq!(hello.reach.unwrap().unreachable, [3]);
         assert!(!description.is_partial);
         let without_engine = self_report.node_status(&NodeStatus::default(), None);

@@ -349,7 +349,7 @@ pub(super) async fn describe(context: &AgentContext) -> NodeDescription {
     };
     NodeDescription {
         local_networks,
-        agent_version: env!("CARGO_PKG_VERSION").to_string(),
+        agent_version: skep_common::version::get().to_string(),
         ..described
     }
 }

@@ -212,7 +212,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         State::Member(channels) => SwarmStatus::Active(Box::new(member_status(&channels))),
     };
     Status {
-        version: env!("CARGO_PKG_VERSION").to_string(),
+        version: skep_common::version::get().to_string(),
         health: health(&found),
         findings: found,
         silenced: report::sort_and_filter(summary.silenced, &[]),

@@ -106,7 +106,7 @@ impl<H: Host> Watchdog<'_, H> {
                 None => {}
             }
             match config {
-                Ok(config) if !config.leases.is_empty() && config.version != env!("CARGO_PKG_VERSION") => {
+                Ok(config) if !config.leases.is_empty() && config.version != skep_common::version::get() => {
                     return;
                 }
                 Ok(config) => self.apply_config(config, &stored),

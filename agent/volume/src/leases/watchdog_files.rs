@@ -24,7 +24,7 @@ pub struct WatchdogConfig {
 impl WatchdogConfig {
     pub fn for_current_version(engine_socket: &Path) -> WatchdogConfig {
         WatchdogConfig {
-            version: env!("CARGO_PKG_VERSION").to_string(),
+            version: skep_common::version::get().to_string(),
             engine_socket: engine_socket.to_path_buf(),
             leases: BTreeMap::new(),
         }

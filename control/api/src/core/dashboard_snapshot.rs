@@ -135,7 +135,7 @@ fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) 
         silenced: status.silenced.iter().map(finding).collect(),
         managers: swarm_summary::managers(state).count(),
         leader: leader.cloned(),
-        version: env!("CARGO_PKG_VERSION"),
+        version: skep_common::version::get(),
     }
 }
 

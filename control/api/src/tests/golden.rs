@@ -74,6 +74,6 @@ async fn swarm_nodes_info_and_version() {
     insta::assert_snapshot!("swarm", render(&server, "/swarm").await);
     insta::assert_snapshot!("info", render(&server, "/info").await);
     let version = render(&server, "/v1.24/version").await;
-    let own = concat!('"', env!("CARGO_PKG_VERSION"), '"');
-    insta::assert_snapshot!("version", version.replace(own, "\"<version>\""));
+    let own = format!("\"{}\"", skep_common::version::get());
+    insta::assert_snapshot!("version", version.replace(&own, "\"<version>\""));
 }

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::progress_record::Host;
-use super::protocol::{HostRequest, Method, RESPONSE_PREFIX, Swarm, VERSION};
+use super::protocol::{HostRequest, Method, RESPONSE_PREFIX, Swarm};
 use crate::engine::retry::ConnectionLost;
 
 /// The default command for reaching a host. It disconnects from a host that is silent for 20 s.
@@ -52,9 +52,10 @@ impl HostConnection {
                 argv.join(" ")
             )
         })?;
+        let own = skep_common::version::get();
         ensure!(
-            version == VERSION,
-            "{} has Skep {version}, and this host has {VERSION}: install the same version everywhere",
+            version == own,
+            "{} has Skep {version}, and this host has {own}: install the same version everywhere",
             host.name
         );
         Ok(connection)

@@ -12,12 +12,11 @@ use skep_network::port_forwarding::core::table::ForwardingTable;
 
 /// Marks a line that holds a response. All other lines are for the user.
 pub const RESPONSE_PREFIX: &str = "skep-response: ";
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A request to one host of the migration. Every request is idempotent. Bytes are base64-encoded.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum HostRequest {
-    /// Returns [`VERSION`].
+    /// Returns the version of Skep.
     Version,
     /// Returns [`HostStatus`].
     Status,

@@ -28,7 +28,7 @@ use skep_orchestrator::backup_file::Backup;
 use skep_orchestrator::snapshot;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, stdin, stdout};
 
-use super::protocol::{HostRequest, HostStatus, Method, RESPONSE_PREFIX, Swarm, VERSION};
+use super::protocol::{HostRequest, HostStatus, Method, RESPONSE_PREFIX, Swarm};
 use crate::engine::agent_api::{self, agent_info, skep_state, start_in_skep};
 use crate::engine::docker_daemon::{
     docker_swarm_dir, ensure_no_saved_swarm_dir, ensure_supported_engine, is_in_docker_swarm, rename,
@@ -70,7 +70,7 @@ async fn handle_request(
     listener: &mut ProbeListener,
 ) -> anyhow::Result<Value> {
     match host_request {
-        HostRequest::Version => return Ok(json!(VERSION)),
+        HostRequest::Version => return Ok(json!(skep_common::version::get())),
         HostRequest::Status => return Ok(json!(host_status(swarm_dir).await?)),
         HostRequest::Check { address } => {
             check(swarm_dir, address).await?;

@@ -42,7 +42,7 @@ pub struct NodeMetrics {
 }
 
 pub fn write(text: &mut TextEncoder, facts: &NodeMetrics, usage: &Usage) {
-    let version = [("version", env!("CARGO_PKG_VERSION"))];
+    let version = [("version", skep_common::version::get())];
     text.gauge("skep_build_info", "The version of Skep on this node.")
         .add(&version, 1);
     host(text, facts);
