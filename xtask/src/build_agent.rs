@@ -48,12 +48,16 @@ pub fn companion(skep: &Path, name: &str) -> Result<PathBuf> {
 
 /// Builds all programs for this machine, and returns the path of the agent.
 pub fn run(release: bool) -> Result<PathBuf> {
-    for_architecture(Architecture::NATIVE, release)
+    for_architecture(Architecture::NATIVE, release, None)
 }
 
-/// Builds all programs, and returns the path of the agent.
-pub fn for_architecture(architecture: Architecture, release: bool) -> Result<PathBuf> {
+/// Builds all programs, and returns the path of the agent. `version` replaces the version in `Cargo.toml`
+/// (`common/src/version.rs`).
+pub fn for_architecture(architecture: Architecture, release: bool, version: Option<&str>) -> Result<PathBuf> {
     let mut cargo = cargo_build();
+    if let Some(version) = version {
+        cargo.env("SKEP_BUILD_VERSION", version);
+    }
     if release {
         cargo.arg("--release");
     }

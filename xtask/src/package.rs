@@ -5,6 +5,7 @@
 
 pub mod extract;
 mod licences;
+mod version;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::{command, target_dir, workspace};
 
+use self::version::Build;
 use crate::architecture::{Architecture, Program};
 use crate::files::resolve;
 use crate::setup::{self, Purpose};
@@ -99,9 +101,18 @@ pub fn build(architecture: Architecture, is_debug: bool) -> Result<PathBuf> {
     setup::run(Purpose::PACKAGE, false)?;
     setup::install_cross_compiler(architecture)?;
     build_ebpf::run()?;
-    let program = Program::from_path(&build_agent::for_architecture(architecture, !is_debug)?)?;
+    let build = Build::of(workspace(), env!("CARGO_PKG_VERSION"))?;
+    let path = build_agent::for_architecture(architecture, !is_debug, Some(&build.version.to_string()))?;
+    let program = Program::from_path(&path)?;
+    let package_version = build.package_version();
+    let source = Source {
+        version_override: Some(&package_version),
+        // The agent tells two builds of `skep-gateway` apart by their size and time.
+        time: build.time,
+        ..Source::workspace()
+    };
     step::timed("make the Debian package", || {
-        build_deb(&Source::workspace(), &program, is_debug)
+        build_deb(&source, &program, is_debug)
     })
 }
 

@@ -175,7 +175,7 @@ fn program(options: &Options) -> Result<Program> {
         }
         (None, None) => {
             build_ebpf::run()?;
-            Program::from_path(&build_agent::for_architecture(options.arch, true)?)?
+            Program::from_path(&build_agent::for_architecture(options.arch, true, None)?)?
         }
     };
     ensure!(
