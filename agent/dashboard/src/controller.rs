@@ -13,7 +13,7 @@ use skep_manager::{Clock, Manager};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
 use skep_model::api::ui::{UiLink, UiStatus};
-use skep_model::duration;
+use skep_model::{InvalidValue, duration};
 use skep_orchestrator::dashboard_settings::{Settings, settings};
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
@@ -87,7 +87,7 @@ async fn watch_settings(
 
 /// Serves the dashboard until this future is dropped. After a failure, returns once the retry delay is over.
 async fn serve_dashboard(
-    settings: Result<Option<Settings>, String>,
+    settings: Result<Option<Settings>, InvalidValue>,
     certificates: &CertificateLookup,
     api: &Path,
     status: &watch::Sender<DashboardStatus>,
@@ -98,8 +98,8 @@ async fn serve_dashboard(
             status.send_replace(DashboardStatus::Off);
             return std::future::pending().await;
         }
-        Err(reason) => {
-            status.send_replace(DashboardStatus::Failed(reason));
+        Err(error) => {
+            status.send_replace(DashboardStatus::Failed(error.to_string()));
             return std::future::pending().await;
         }
     };
@@ -169,7 +169,7 @@ pub fn create_link(
     now: i64,
 ) -> Result<UiLink, ApiError> {
     let refused = |status, message: String| ApiError { status, message };
-    let settings = settings(state).map_err(|reason| refused(503, reason))?;
+    let settings = settings(state).map_err(|error| refused(503, error.to_string()))?;
     let settings = settings.ok_or_else(|| {
         refused(
             409,

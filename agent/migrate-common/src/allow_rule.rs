@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use skep_model::allow_list;
+use skep_model::{InvalidValue, allow_list};
 
 /// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -14,9 +14,9 @@ pub struct AllowRule {
 }
 
 impl FromStr for AllowRule {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<AllowRule, String> {
+    fn from_str(text: &str) -> Result<AllowRule, InvalidValue> {
         let (service, networks) = match text.split_once('=') {
             Some((service, networks)) => (Some(service.to_string()), networks),
             None => (None, text),

@@ -60,7 +60,7 @@ fn service_json(state: &ClusterState, service: &Service, status: &CronStatus, no
             .runs
             .last()
             .map(|last| run_json(last, settings.as_ref().ok())),
-        error: settings.err(),
+        error: settings.err().map(|error| error.to_string()),
     }
 }
 

@@ -25,8 +25,8 @@ use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{
-    Address, Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, FlowHistory, Nanos,
-    NetworkAssignment, NetworkId, NodeId, NodeUsageStats, VolumeMarker,
+    Address, Assignments, AttachmentId, Availability, ClusterId, ClusterSpec, Flow, FlowHistory,
+    InvalidValue, Nanos, NetworkAssignment, NetworkId, NodeId, NodeUsageStats, VolumeMarker,
 };
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
@@ -188,7 +188,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
     fn sockets(&self) -> Sockets;
     /// Refuses an unknown option in a `skep.http.*` label. Only an implementation that includes the gateway
     /// knows the valid options.
-    fn check_route_label(&self, _key: &str) -> Result<(), String> {
+    fn check_route_label(&self, _key: &str) -> Result<(), InvalidValue> {
         Ok(())
     }
     /// Returns the health of this node. On a manager, includes the health of the swarm.

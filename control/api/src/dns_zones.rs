@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::daemon::{ApiError, page_not_found};
 use crate::io::engine::read_from_node;
-use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
+use crate::response::{ApiResult, api_error, bad_request, internal, ok, read_skep_json, unavailable};
 use crate::swarm::update_labels;
 use crate::{Api, remote_containers};
 
@@ -46,10 +46,10 @@ async fn list(api: &Api) -> ApiResult {
     ok(&ZoneList { zones, nodes })
 }
 
-fn row((node, status): (&Node, Result<ZoneServerStatus, String>)) -> ZoneServer {
+fn row((node, status): (&Node, Result<ZoneServerStatus, ApiError>)) -> ZoneServer {
     let (addresses, problems) = match status {
         Ok(status) => (status.addresses, status.errors),
-        Err(error) => (Vec::new(), vec![error]),
+        Err(error) => (Vec::new(), vec![error.message]),
     };
     ZoneServer {
         node: node_name(node).to_string(),
@@ -95,7 +95,8 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
 /// `DELETE /skep/dns/zones/NAME`
 async fn remove(api: &Api, name: &str) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
-    let label = remove_zone(&zones(&state), name).map_err(|error| api_error(StatusCode::NOT_FOUND, error))?;
+    let label =
+        remove_zone(&zones(&state), name).map_err(|error| api_error(StatusCode::NOT_FOUND, error.0))?;
     update_labels(&manager, &state, vec![(LABEL, label)]).await?;
     ok(&ZoneRemoved {
         zone: parse(name).unwrap_or_default(),
@@ -107,11 +108,11 @@ async fn remove(api: &Api, name: &str) -> ApiResult {
 async fn query_all_nodes<'a>(
     api: &Api,
     state: &'a ClusterState,
-) -> Vec<(&'a Node, Result<ZoneServerStatus, String>)> {
+) -> Vec<(&'a Node, Result<ZoneServerStatus, ApiError>)> {
     let nodes = state.ready_nodes();
     let queries = nodes.map(|node| async move {
         let result = timeout(NODE_TIMEOUT, query_node(api, &node.id)).await;
-        let result = result.unwrap_or_else(|_| Err("it does not respond".to_string()));
+        let result = result.unwrap_or_else(|_| Err(unavailable("it does not respond")));
         (&**node, result)
     });
     let mut results = join_all(queries).await;
@@ -119,15 +120,13 @@ async fn query_all_nodes<'a>(
     results
 }
 
-async fn query_node(api: &Api, node_id: &NodeId) -> Result<ZoneServerStatus, String> {
+async fn query_node(api: &Api, node_id: &NodeId) -> Result<ZoneServerStatus, ApiError> {
     if api.manager_id() == node_id {
         let status = api.daemon.dns_status().await;
-        return status.ok_or_else(|| "its network is not up".to_string());
+        return status.ok_or_else(|| unavailable("its network is not up"));
     }
     let path = format!("/skep/{STATUS_ENDPOINT}");
-    let response = remote_containers::get(api, node_id, &path).await;
-    let response = response.map_err(|error: ApiError| error.message)?;
-    let body = read_from_node(response.into_body(), &path).await;
-    let body = body.map_err(|error| error.to_string())?;
-    serde_json::from_slice(&body).map_err(|error| error.to_string())
+    let response = remote_containers::get(api, node_id, &path).await?;
+    let body = read_from_node(response.into_body(), &path).await?;
+    serde_json::from_slice(&body).map_err(|error| internal(format!("its response cannot be read: {error}")))
 }

@@ -23,7 +23,7 @@ pub fn check(api: &Api, scope: Scope, new: &Labels, old: Option<&Labels>) -> Res
 pub fn check_network(api: &Api, new: &NetworkSpec) -> Result<(), ApiError> {
     let ipam_options = new.ipam.iter().map(|ipam| &ipam.options);
     let checked = ipam_options.chain([&new.options]).try_for_each(check_options);
-    checked.map_err(|error| rpc_error(Code::InvalidArgument, &error))?;
+    checked.map_err(|error| rpc_error(Code::InvalidArgument, &error.to_string()))?;
     check(api, Scope::Network, &new.labels, None)
 }
 
@@ -65,5 +65,5 @@ fn check_changes<'a>(
         entry.check_value()
     };
     new.try_for_each(check)
-        .map_err(|error| rpc_error(Code::InvalidArgument, &error))
+        .map_err(|error| rpc_error(Code::InvalidArgument, &error.to_string()))
 }

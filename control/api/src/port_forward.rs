@@ -28,7 +28,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiReque
     let (_, state) = api.fresh_state().await?;
     let local_node_id = api.manager_id();
     let task = forward_target(&state, reference, &local_node_id)
-        .map_err(|text| api_error(StatusCode::NOT_FOUND, text))?;
+        .map_err(|error| api_error(StatusCode::NOT_FOUND, error.0))?;
     let node = state.nodes.get(&task.node_id);
     let node = node.map_or(task.node_id.as_str(), |node| node_name(node));
     let description = format!("{} on node {node}", task_name(task));

@@ -57,8 +57,8 @@ pub fn api_error(status: StatusCode, message: impl Into<String>) -> ApiError {
     }
 }
 
-pub fn bad_request(message: impl Into<String>) -> ApiError {
-    api_error(StatusCode::BAD_REQUEST, message)
+pub fn bad_request(message: impl std::fmt::Display) -> ApiError {
+    api_error(StatusCode::BAD_REQUEST, message.to_string())
 }
 
 pub fn unavailable(message: impl Into<String>) -> ApiError {

@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use crate::{ContainerSpec, PortConfig, Protocol, PublishMode, StringEnum};
+use crate::{ContainerSpec, InvalidValue, PortConfig, Protocol, PublishMode, StringEnum, invalid};
 
 pub const LABEL: &str = "skep.ports";
 
@@ -89,23 +89,23 @@ pub fn format(ports: &[AddressPort]) -> String {
 ///
 /// # Errors
 /// An entry is invalid, or there are too many ports. The message names the entry.
-pub fn parse(text: &str) -> Result<Vec<AddressPort>, String> {
+pub fn parse(text: &str) -> Result<Vec<AddressPort>, InvalidValue> {
     let mut ports = Vec::new();
     let mut count = 0;
     for entry in text.split(',').map(str::trim) {
         let parsed = parse_entry(entry).ok_or_else(|| {
-            format!("'{entry}' is not a port on one address: expected ADDRESS:HOST_PORT:PORT[/tcp|/udp]")
+            invalid!("'{entry}' is not a port on one address: expected ADDRESS:HOST_PORT:PORT[/tcp|/udp]")
         })?;
         // Allow lists must be in force before the container starts, and they need the port's number.
         let is_unknown = |port: &AddressPort| *port.published.start() == 0 && !port.address.is_loopback();
         if parsed.iter().any(is_unknown) {
-            return Err(format!(
+            return Err(invalid!(
                 "'{entry}' needs a host port, because it is not on the loopback"
             ));
         }
         count += parsed.iter().map(|port| port.published.len()).sum::<usize>();
         if count > MAX_PORTS {
-            return Err(format!(
+            return Err(invalid!(
                 "'{entry}' exceeds the limit of {MAX_PORTS} ports on single addresses"
             ));
         }
@@ -222,7 +222,7 @@ mod tests {
             "127.0.0.1:1-5000:1-5000",
             "192.0.2.1::80",
         ] {
-            let error = parse(&format!("127.0.0.1:1:1,{entry}")).unwrap_err();
+            let error = parse(&format!("127.0.0.1:1:1,{entry}")).unwrap_err().to_string();
             assert!(error.starts_with(&format!("'{entry}' ")), "{error}");
         }
     }

@@ -3,6 +3,7 @@
 
 use ipnet::IpNet;
 
+use crate::InvalidValue;
 use crate::ip_networks::parse_networks;
 
 /// The label that lists the networks which may connect. It can be set on a service or on the swarm.
@@ -15,7 +16,7 @@ pub const ALL: &str = "all";
 
 /// Parses the networks in a label. An empty list means that everybody may connect. The error names the
 /// invalid network.
-pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
+pub fn parse(text: &str) -> Result<Vec<IpNet>, InvalidValue> {
     if text.trim() == ALL {
         return Ok(Vec::new());
     }
@@ -52,13 +53,18 @@ mod tests {
             ("10.1.2.3/8", "write 10.0.0.0/8 or 10.1.2.3"),
             ("::ffff:10.0.0.1", "write it as IPv4"),
         ] {
-            let error = parse(text).unwrap_err();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.contains(words), "{text}: {error}");
         }
         let many: Vec<String> = (0..=1024)
             .map(|n| format!("10.0.{}.{}", n >> 8, n & 255))
             .collect();
-        assert!(parse(&many.join(",")).unwrap_err().contains("the limit is 1024"));
+        assert!(
+            parse(&many.join(","))
+                .unwrap_err()
+                .0
+                .contains("the limit is 1024")
+        );
         assert!(parse(&many[1..].join(",")).is_ok());
     }
 }

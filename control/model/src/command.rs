@@ -203,8 +203,9 @@ pub struct Applied {
 
 /// The reason why a command was rejected without changing anything. `message` is Swarm's text, without the
 /// `rpc error: ...` prefix.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message, thiserror::Error)]
 #[prost(prost_path = "crate::prost_shim")]
+#[error("{message}")]
 pub struct Rejection {
     #[prost(message, required, tag = "1")]
     pub code: OpenEnum<Code>,

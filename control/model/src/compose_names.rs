@@ -1,7 +1,7 @@
 //! The names of a Compose project in the swarm: the valid names that replace those which a swarm refuses, and
 //! the container labels that give tasks the DNS names of Compose's containers.
 
-use crate::{ContainerSpec, ServiceMode, ServiceSpec};
+use crate::{ContainerSpec, InvalidValue, ServiceMode, ServiceSpec, invalid};
 
 /// The label with `PROJECT-SERVICE`. A task with this label resolves its service's names to itself, and other
 /// containers resolve `PROJECT-SERVICE-N` to replica N.
@@ -75,11 +75,11 @@ fn has_several_replicas(spec: &ServiceSpec) -> bool {
 ///
 /// # Errors
 /// An entry is invalid. The message names it.
-pub fn parse_links(text: &str) -> Result<Vec<(&str, &str)>, String> {
+pub fn parse_links(text: &str) -> Result<Vec<(&str, &str)>, InvalidValue> {
     let links = text.split(',').map(str::trim).map(|entry| {
         let link = entry.split_once(':');
         link.filter(|(name, alias)| !name.is_empty() && !alias.is_empty())
-            .ok_or_else(|| format!("'{entry}' is not a link: expected SERVICE:ALIAS"))
+            .ok_or_else(|| invalid!("'{entry}' is not a link: expected SERVICE:ALIAS"))
     });
     links.collect()
 }

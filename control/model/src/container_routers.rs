@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use crate::address::Address;
 use crate::ip_networks::parse_networks;
+use crate::{Address, InvalidValue, invalid};
 
 /// The label that lists the networks which a container routes for. It can be set on a service or on a plain
 /// container.
@@ -28,20 +28,20 @@ pub fn overlaps(network: IpNet, other: IpNet) -> bool {
 }
 
 /// Parses the value of [`LABEL`]. The error names the invalid network.
-pub fn parse(text: &str) -> Result<Vec<Address>, String> {
+pub fn parse(text: &str) -> Result<Vec<Address>, InvalidValue> {
     let networks = parse_networks(text)?;
     if networks.len() > MAX_NETWORKS {
-        return Err(format!("expected 1 to {MAX_NETWORKS} networks"));
+        return Err(invalid!("expected 1 to {MAX_NETWORKS} networks"));
     }
     for network in &networks {
         if network.addr().is_ipv6() {
-            return Err(format!("{network} is not an IPv4 network"));
+            return Err(invalid!("{network} is not an IPv4 network"));
         }
         if let Some(reserved) = RESERVED_RANGES
             .into_iter()
             .find(|reserved| overlaps(*network, (*reserved).into()))
         {
-            return Err(format!("{network} overlaps the reserved range {reserved}"));
+            return Err(invalid!("{network} overlaps the reserved range {reserved}"));
         }
     }
     Ok(networks.into_iter().map(Address::from).collect())

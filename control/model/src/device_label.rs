@@ -2,7 +2,7 @@
 //! the syntax of `docker run --device`. The label is on the container instead of the service, so that
 //! changing it replaces the tasks.
 
-use crate::{ServiceSpec, UpdateOrder};
+use crate::{InvalidValue, ServiceSpec, UpdateOrder, invalid};
 
 pub const LABEL: &str = "skep.devices";
 
@@ -25,10 +25,10 @@ pub enum Device<'a> {
 ///
 /// # Errors
 /// An entry is invalid. The message names it.
-pub fn parse(text: &str) -> Result<Vec<Device<'_>>, String> {
+pub fn parse(text: &str) -> Result<Vec<Device<'_>>, InvalidValue> {
     let devices = text.split(',').map(str::trim).map(|entry| {
         parse_entry(entry).ok_or_else(|| {
-            format!("'{entry}' is not a device: expected /HOST[:/CONTAINER][:rwm], or a CDI name such as nvidia.com/gpu=all")
+            invalid!("'{entry}' is not a device: expected /HOST[:/CONTAINER][:rwm], or a CDI name such as nvidia.com/gpu=all")
         })
     });
     devices.collect()
@@ -119,7 +119,7 @@ mod tests {
             "gpu=all",
             "a/gpu=",
         ] {
-            let error = parse(&format!("/dev/null,{entry}")).unwrap_err();
+            let error = parse(&format!("/dev/null,{entry}")).unwrap_err().to_string();
             assert!(error.starts_with(&format!("'{entry}' is not")), "{error}");
         }
     }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use crate::ip_networks::parse_network;
+use crate::{InvalidValue, invalid};
 
 const fn v4(octets: [u8; 4], prefix_len: u8) -> IpNet {
     let [a, b, c, d] = octets;
@@ -49,12 +50,12 @@ pub enum Exclusion {
 
 impl Exclusion {
     /// Parses an entry. Returns `None` if the entry is not an exclusion.
-    pub fn parse(entry: &str) -> Option<Result<Self, String>> {
+    pub fn parse(entry: &str) -> Option<Result<Self, InvalidValue>> {
         Some(match entry.strip_prefix('!')? {
             "private" => Ok(Self::Private),
             "metadata" => Ok(Self::Metadata),
             network => parse_network(network).map(Self::Network).map_err(|reason| {
-                format!("only private, metadata and networks can be excluded, and {reason}")
+                invalid!("only private, metadata and networks can be excluded, and {reason}")
             }),
         })
     }
@@ -114,7 +115,7 @@ mod tests {
             ("169.254.0.0/16,!metadata", "169.254.0.0/16 is both"),
             ("all,!::/0", "::/0 is both"),
         ] {
-            let error = parse_egress(text).unwrap_err();
+            let error = parse_egress(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
         assert!(parse_egress("all:443, !private, !fd00::/8, 100.64.0.0/10").is_ok());

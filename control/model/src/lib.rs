@@ -37,6 +37,7 @@ pub mod gateway;
 pub mod id;
 pub mod imported_service;
 pub mod ingress_ipv6;
+mod invalid_value;
 pub mod ip_networks;
 pub mod join_token;
 pub mod json;
@@ -85,6 +86,7 @@ pub use id::{
     SecretOrConfigId, ServiceId, TaskId, VolumeId, VolumeJobId,
 };
 pub use imported_service::*;
+pub use invalid_value::InvalidValue;
 pub use join_token::*;
 pub use json::{Labels, StringEnum};
 pub use local_image::*;

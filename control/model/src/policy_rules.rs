@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use super::ip_networks::parse_networks;
 use crate::allow_list::ALL;
 use crate::egress_exclusion::Exclusion;
-use crate::gateway;
+use crate::{InvalidValue, gateway, invalid};
 
 /// The value that allows nothing.
 pub const NONE: &str = "none";
@@ -71,12 +71,12 @@ pub enum Destination {
 }
 
 /// Parses the value of `skep.network.from`. The error names the invalid entry.
-pub fn parse_ingress(text: &str) -> Result<Vec<Rule<Source>>, String> {
+pub fn parse_ingress(text: &str) -> Result<Vec<Rule<Source>>, InvalidValue> {
     parse_list(text, parse_source)
 }
 
 /// Parses the value of `skep.network.egress`. The error names the invalid entry.
-pub fn parse_egress(text: &str) -> Result<Vec<Rule<Destination>>, String> {
+pub fn parse_egress(text: &str) -> Result<Vec<Rule<Destination>>, InvalidValue> {
     let rules = parse_list(text, parse_destination)?;
     check_exclusions(&rules)?;
     Ok(rules)
@@ -93,13 +93,13 @@ pub fn count_entries(text: &str) -> usize {
 }
 
 /// Refuses exclusions that would not do what they say.
-fn check_exclusions(rules: &[Rule<Destination>]) -> Result<(), String> {
+fn check_exclusions(rules: &[Rule<Destination>]) -> Result<(), InvalidValue> {
     let mut allowed: BTreeSet<IpNet> = BTreeSet::new();
     let mut excluded: BTreeSet<IpNet> = BTreeSet::new();
     for rule in rules {
         match rule.peer {
             Destination::Excluded(_) if rule.ports.is_some() => {
-                return Err("an exclusion has no ports: it closes all of them".to_string());
+                return Err(invalid!("an exclusion has no ports: it closes all of them"));
             }
             // An entry may open one of the private ranges again, because it is only a part of the exclusion.
             Destination::Excluded(Exclusion::Private) => {}
@@ -110,19 +110,19 @@ fn check_exclusions(rules: &[Rule<Destination>]) -> Result<(), String> {
         }
     }
     if let Some(network) = allowed.intersection(&excluded).next() {
-        return Err(format!("{network} is both allowed and excluded"));
+        return Err(invalid!("{network} is both allowed and excluded"));
     }
     let is_exclusion = |rule: &Rule<Destination>| matches!(rule.peer, Destination::Excluded(_));
     if !rules.is_empty() && rules.iter().all(is_exclusion) {
-        return Err(format!("exclusions alone allow nothing; add the entry {ALL}"));
+        return Err(invalid!("exclusions alone allow nothing; add the entry {ALL}"));
     }
     Ok(())
 }
 
 /// Checks a list of service names.
-pub fn check_service_names(text: &str) -> Result<(), String> {
+pub fn check_service_names(text: &str) -> Result<(), InvalidValue> {
     match text.split(',').map(str::trim).find(|name| !is_object_name(name)) {
-        Some(name) => Err(format!("'{name}' is not the name of a service")),
+        Some(name) => Err(invalid!("'{name}' is not the name of a service")),
         None => Ok(()),
     }
 }
@@ -135,8 +135,8 @@ pub fn full_names(name: &str, stack: &str) -> impl Iterator<Item = String> + use
 
 fn parse_list<Peer>(
     text: &str,
-    parse_peer: fn(&str) -> Result<Peer, String>,
-) -> Result<Vec<Rule<Peer>>, String> {
+    parse_peer: fn(&str) -> Result<Peer, InvalidValue>,
+) -> Result<Vec<Rule<Peer>>, InvalidValue> {
     if text.trim() == NONE {
         return Ok(Vec::new());
     }
@@ -144,29 +144,26 @@ fn parse_list<Peer>(
     let parse_rule = |entry: &str| {
         let (peer, ports) = split_ports(entry.trim());
         if peer.is_empty() {
-            return Err(format!("an entry is empty; to allow nothing, write {NONE}"));
+            return Err(invalid!("an entry is empty; to allow nothing, write {NONE}"));
         }
         if peer == NONE {
-            return Err(format!("{NONE} must stand alone"));
+            return Err(invalid!("{NONE} must stand alone"));
         }
         Ok(Rule {
             peer: parse_peer(peer)?,
             ports: ports.map(parse_ports).transpose()?,
         })
     };
-    let rules = text
-        .split(',')
-        .map(parse_rule)
-        .collect::<Result<Vec<_>, String>>()?;
+    let rules = text.split(',').map(parse_rule).collect::<Result<Vec<_>, _>>()?;
     if rules.len() > MAX_RULES_PER_LABEL {
-        return Err(format!(
+        return Err(invalid!(
             "{} entries are too many, the limit is {MAX_RULES_PER_LABEL}",
             rules.len()
         ));
     }
     let ranges: BTreeSet<PortRange> = rules.iter().filter_map(|rule| rule.ports).collect();
     if ranges.len() > MAX_PORT_RANGES {
-        return Err(format!(
+        return Err(invalid!(
             "{} different ports are too many, the limit is {MAX_PORT_RANGES}; use ranges such as 8000-8100",
             ranges.len()
         ));
@@ -175,7 +172,7 @@ fn parse_list<Peer>(
 }
 
 /// Refuses a list of ports such as `web:80,443`, in which `443` would be read as a peer.
-fn check_port_lists(text: &str) -> Result<(), String> {
+fn check_port_lists(text: &str) -> Result<(), InvalidValue> {
     let entries = text.split(',').map(str::trim);
     for (previous, entry) in entries.clone().zip(entries.skip(1)) {
         if let Some(peer) = split_ports(previous)
@@ -183,7 +180,7 @@ fn check_port_lists(text: &str) -> Result<(), String> {
             .and_then(|ports| previous.strip_suffix(ports))
             && parse_ports(entry).is_ok()
         {
-            return Err(format!(
+            return Err(invalid!(
                 "'{entry}' is only a port; write {previous},{peer}{entry}"
             ));
         }
@@ -202,8 +199,8 @@ fn split_ports(entry: &str) -> (&str, Option<&str>) {
     }
 }
 
-fn parse_ports(text: &str) -> Result<PortRange, String> {
-    let invalid = || format!("'{text}' is not a port: expected one such as 443, 53/udp or 8000-8100");
+fn parse_ports(text: &str) -> Result<PortRange, InvalidValue> {
+    let invalid = || invalid!("'{text}' is not a port: expected one such as 443, 53/udp or 8000-8100");
     let (range, tcp, udp) = match text.split_once('/') {
         None => (text, true, true),
         Some((range, "tcp")) => (range, true, false),
@@ -227,9 +224,9 @@ fn is_object_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(is_valid) && name.parse::<IpAddr>().is_err()
 }
 
-fn parse_source(text: &str) -> Result<Source, String> {
+fn parse_source(text: &str) -> Result<Source, InvalidValue> {
     if [ALL, "internet"].contains(&text) {
-        return Err(format!(
+        return Err(invalid!(
             "'{text}' is valid only in egress rules; to let everybody connect, remove this label"
         ));
     }
@@ -243,13 +240,13 @@ fn parse_source(text: &str) -> Result<Source, String> {
         Some("self") => Ok(Source::OwnStack),
         Some(name) if is_object_name(name) => Ok(Source::Stack(name.to_string())),
         None if is_object_name(text) => Ok(Source::Service(text.to_string())),
-        _ => Err(format!(
+        _ => Err(invalid!(
             "'{text}' is not a service, stack/NAME, stack/self or container/NAME (skep.ingress.allow limits clients by address)"
         )),
     }
 }
 
-fn parse_destination(text: &str) -> Result<Destination, String> {
+fn parse_destination(text: &str) -> Result<Destination, InvalidValue> {
     if let Some(exclusion) = Exclusion::parse(text) {
         return exclusion.map(Destination::Excluded);
     }
@@ -272,12 +269,12 @@ fn parse_destination(text: &str) -> Result<Destination, String> {
     };
     let labels = name.strip_prefix("*.").unwrap_or(&name);
     if name.len() > MAX_NAME_LEN || !labels.split('.').all(is_label) {
-        return Err(format!(
+        return Err(invalid!(
             "'{text}' is not a DNS name such as api.example.com or *.example.com"
         ));
     }
     if !name.contains('.') {
-        return Err(format!(
+        return Err(invalid!(
             "'{text}' is not internet, a network or a full DNS name; services on the same overlay network need no entry"
         ));
     }

@@ -17,21 +17,21 @@ pub struct Constraint {
 }
 
 /// Parses one constraint. Errors have the same text as in Swarm.
-pub fn parse(text: &str) -> Result<Constraint, String> {
+pub fn parse(text: &str) -> Result<Constraint, InvalidValue> {
     let (key, equal, value) = if let Some((key, value)) = text.split_once("==") {
         (key, true, value)
     } else if let Some((key, value)) = text.split_once("!=") {
         (key, false, value)
     } else {
-        return Err("constraint expected one operator from ==, !=".to_string());
+        return Err(invalid!("constraint expected one operator from ==, !="));
     };
     let key = key.trim();
     let value = value.trim();
     if !is_key(key) {
-        return Err(format!("key '{key}' is invalid"));
+        return Err(invalid!("key '{key}' is invalid"));
     }
     if !is_value(value) {
-        return Err(format!("value '{value}' is invalid"));
+        return Err(invalid!("value '{value}' is invalid"));
     }
     Ok(Constraint {
         key: key.to_string(),
@@ -45,17 +45,17 @@ pub const KNOWN_KEYS: &str = "node.id, node.hostname, node.ip, node.role, node.p
 
 /// Parses one constraint and refuses unknown keys. Swarm accepts an unknown key, although no node can meet
 /// such a constraint.
-pub fn parse_known(text: &str) -> Result<Constraint, String> {
+pub fn parse_known(text: &str) -> Result<Constraint, InvalidValue> {
     let constraint = parse(text)?;
     if node_value(&constraint.key, &Node::default()).is_some() {
         return Ok(constraint);
     }
     let key = &constraint.key;
-    Err(format!("key '{key}' is not known: {KNOWN_KEYS} are"))
+    Err(invalid!("key '{key}' is not known: {KNOWN_KEYS} are"))
 }
 
 /// Parses constraints that are separated by commas, and refuses unknown keys.
-pub fn parse_list(text: &str) -> Result<Vec<Constraint>, String> {
+pub fn parse_list(text: &str) -> Result<Vec<Constraint>, InvalidValue> {
     text.split(',').map(parse_known).collect()
 }
 
@@ -222,12 +222,15 @@ mod tests {
     #[test]
     fn parsing_and_error_messages() {
         assert_eq!(
-            parse("zone=a").unwrap_err(),
+            parse("zone=a").unwrap_err().to_string(),
             "constraint expected one operator from ==, !="
         );
-        assert_eq!(parse("a b==c").unwrap_err(), "key 'a b' is invalid");
-        assert_eq!(parse("node.id==ä").unwrap_err(), "value 'ä' is invalid");
-        assert_eq!(parse("node.id==").unwrap_err(), "value '' is invalid");
+        assert_eq!(parse("a b==c").unwrap_err().to_string(), "key 'a b' is invalid");
+        assert_eq!(
+            parse("node.id==ä").unwrap_err().to_string(),
+            "value 'ä' is invalid"
+        );
+        assert_eq!(parse("node.id==").unwrap_err().to_string(), "value '' is invalid");
         assert!(parse("node.labels.a == x y").is_ok());
     }
 

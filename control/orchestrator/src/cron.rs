@@ -65,15 +65,15 @@ pub fn swarm_labels(state: &ClusterState) -> Labels {
 ///
 /// # Errors
 /// A label is invalid. The message names the label and the reason.
-pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
-    let [text, zone] = raw_schedule(swarm, labels).ok_or("it has no schedule")?;
+pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, InvalidValue> {
+    let [text, zone] = raw_schedule(swarm, labels).ok_or_else(|| invalid!("the service has no schedule"))?;
     let has_skep_label = labels.contains_key(SCHEDULE_LABEL);
     let name = if has_skep_label {
         SCHEDULE_LABEL
     } else {
         "swarm.cronjob.schedule"
     };
-    let schedule = Schedule::parse(text, zone).map_err(|error| format!("label {name}={text}: {error}"))?;
+    let schedule = Schedule::parse(text, zone).map_err(|error| invalid!("label {name}={text}: {error}"))?;
     if !has_skep_label {
         // Without `skip-running`, swarm-cronjob starts a run by updating the service. That update stops the
         // tasks of the previous run.

@@ -47,12 +47,12 @@ impl Schedule {
     ///
     /// # Errors
     /// The schedule or time zone is invalid. Callers print the message after the schedule's text.
-    pub fn parse(text: &str, zone: &str) -> Result<Schedule, String> {
+    pub fn parse(text: &str, zone: &str) -> Result<Schedule, InvalidValue> {
         let text = text.trim();
         let prefixed = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
         let (zone, text) = match prefixed.map(|rest| rest.split_once(' ')) {
             Some(Some((zone, rest))) => (zone, rest.trim()),
-            Some(None) => return Err("it names a time zone and no time".to_string()),
+            Some(None) => return Err(invalid!("it names a time zone and no time")),
             None => (zone, text),
         };
         let schedule = Schedule {
@@ -60,7 +60,7 @@ impl Schedule {
             zone: find_zone(zone)?,
         };
         if schedule.next(REFERENCE_TIME, REFERENCE_TIME).is_none() {
-            return Err("there is no such day".to_string());
+            return Err(invalid!("there is no such day"));
         }
         Ok(schedule)
     }
@@ -121,12 +121,12 @@ impl Schedule {
     }
 }
 
-fn parse_recurrence(text: &str) -> Result<Recurrence, String> {
+fn parse_recurrence(text: &str) -> Result<Recurrence, InvalidValue> {
     if let Some(period) = text.strip_prefix("@every ") {
-        let period =
-            duration::parse(period.trim()).ok_or("after @every a duration such as 1h30m is expected")?;
+        let period = duration::parse(period.trim())
+            .ok_or_else(|| invalid!("after @every a duration such as 1h30m is expected"))?;
         return match period - period % SECOND {
-            0 => Err("the shortest time between two runs is a second".to_string()),
+            0 => Err(invalid!("the shortest time between two runs is a second")),
             period => Ok(Recurrence::Every(period)),
         };
     }
@@ -137,7 +137,7 @@ fn parse_recurrence(text: &str) -> Result<Recurrence, String> {
         .sloppy_ranges(true)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .build();
-    let cron = parser.parse(text).map_err(|error| error.to_string())?;
+    let cron = parser.parse(text).map_err(|error| invalid!("{error}"))?;
     Ok(Recurrence::Fields(Box::new(cron)))
 }
 
@@ -145,11 +145,11 @@ fn parse_recurrence(text: &str) -> Result<Recurrence, String> {
 ///
 /// # Errors
 /// No time zone has this name.
-pub fn find_zone(name: &str) -> Result<TimeZone, String> {
+pub fn find_zone(name: &str) -> Result<TimeZone, InvalidValue> {
     if name.is_empty() {
         return Ok(TimeZone::UTC);
     }
     ZONES
         .get(name)
-        .map_err(|_| format!("there is no time zone {name:?}: expected a name such as Europe/Berlin"))
+        .map_err(|_| invalid!("there is no time zone {name:?}: expected a name such as Europe/Berlin"))
 }

@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use skep_model::SecretOrConfig;
+use skep_model::{InvalidValue, SecretOrConfig, invalid};
 
 use crate::state::ClusterState;
 
@@ -33,20 +33,21 @@ pub struct Settings {
 ///
 /// # Errors
 /// The dashboard is on but cannot work. The error says why.
-pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
+pub fn settings(state: &ClusterState) -> Result<Option<Settings>, InvalidValue> {
     let Some(cluster) = &state.cluster else {
         return Ok(None);
     };
     let Some(text) = cluster.spec.labels.get(LISTEN_LABEL) else {
         return Ok(None);
     };
-    let listen = parse_listen_address(text).map_err(|error| format!("label {LISTEN_LABEL}: {error}"))?;
-    let secret = certificate(state).ok_or("its certificate was removed: 'skep ui on' creates a new one")?;
+    let listen = parse_listen_address(text).map_err(|error| invalid!("label {LISTEN_LABEL}: {error}"))?;
+    let secret = certificate(state)
+        .ok_or_else(|| invalid!("the dashboard's certificate was removed: 'skep ui on' creates a new one"))?;
     let pem = String::from_utf8(secret.spec.data.to_vec());
     Ok(Some(Settings {
         listen,
         allows_changes: cluster.spec.labels.contains_key(CHANGES_LABEL),
-        pem: pem.map_err(|_| format!("the secret {} is not text", secret.spec.name))?,
+        pem: pem.map_err(|_| invalid!("the secret {} is not text", secret.spec.name))?,
     }))
 }
 
@@ -60,7 +61,7 @@ pub fn certificate(state: &ClusterState) -> Option<&SecretOrConfig> {
 ///
 /// # Errors
 /// The text has neither form, or its port is 0.
-pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, InvalidValue> {
     if text.is_empty() {
         return Ok((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into());
     }
@@ -71,7 +72,7 @@ pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     });
     match address {
         Ok(address) if address.port() != 0 => Ok(address),
-        _ => Err(format!(
+        _ => Err(invalid!(
             "{text:?} is not an address and port: expected e.g. 192.0.2.1:{DEFAULT_PORT}, or 0.0.0.0 for all addresses of each manager"
         )),
     }
@@ -94,7 +95,7 @@ mod tests {
         assert_eq!(read("[2001:db8::1]").unwrap(), "[2001:db8::1]:2378");
         assert_eq!(read("[2001:db8::1]:8443").unwrap(), "[2001:db8::1]:8443");
         for wrong in ["8443", "localhost:8443", "192.0.2.1:0", "192.0.2.1:x"] {
-            assert!(read(wrong).unwrap_err().contains(wrong), "{wrong}");
+            assert!(read(wrong).unwrap_err().0.contains(wrong), "{wrong}");
         }
     }
 
@@ -108,7 +109,7 @@ mod tests {
         let mut state = ClusterState::default();
         assert_eq!(settings(&state), Ok(None));
         state.cluster = Some(Arc::new(cluster));
-        assert!(settings(&state).unwrap_err().contains("skep ui on"));
+        assert!(settings(&state).unwrap_err().0.contains("skep ui on"));
         let mut secret = SecretOrConfig::default();
         secret
             .spec

@@ -10,8 +10,8 @@ pub fn refuse(code: Code, message: impl Into<String>) -> Rejection {
     }
 }
 
-pub fn invalid(message: impl Into<String>) -> Rejection {
-    refuse(Code::InvalidArgument, message)
+pub fn invalid(message: impl std::fmt::Display) -> Rejection {
+    refuse(Code::InvalidArgument, message.to_string())
 }
 
 /// The request is valid, but the swarm's current state does not allow it.

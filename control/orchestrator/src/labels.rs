@@ -10,7 +10,7 @@ mod table;
 mod tests;
 mod value;
 
-use skep_model::{EGRESS_LABEL, INGRESS_LABEL, Labels, Nanos, ServiceSpec};
+use skep_model::{EGRESS_LABEL, INGRESS_LABEL, InvalidValue, Labels, Nanos, ServiceSpec, invalid};
 use strsim::osa_distance;
 
 use crate::gateway::{is_gateway, starts_with_ignore_case};
@@ -90,21 +90,21 @@ impl Entry<'_> {
     ///
     /// # Errors
     /// The key begins with `skep.`, and is unknown or belongs on another kind of object.
-    pub fn check_key(self) -> Result<(), String> {
+    pub fn check_key(self) -> Result<(), InvalidValue> {
         let key = self.key;
         if !starts_with_ignore_case(key, PREFIX) {
             return Ok(());
         }
         let Some(label) = find(key) else {
-            return Err(match suggestion(key) {
+            return Err(InvalidValue(match suggestion(key) {
                 Some(suggested) => format!("unknown label {key} (did you mean {suggested}?)"),
                 None => format!("unknown label {key} (docs/reference/labels.md lists all labels)"),
-            });
+            }));
         };
         if self.scope.is_among(label.scopes) {
             return Ok(());
         }
-        Err(format!(
+        Err(invalid!(
             "label {key} has no effect on {}: {}",
             self.scope.noun(),
             label.scopes[0].advice()
@@ -115,13 +115,13 @@ impl Entry<'_> {
     ///
     /// # Errors
     /// The label applies to this object, and its value is invalid.
-    pub fn check_value(self) -> Result<(), String> {
+    pub fn check_value(self) -> Result<(), InvalidValue> {
         let Entry { scope, key, value } = self;
         let Some(label) = find(key).filter(|label| scope.is_among(label.scopes)) else {
             return Ok(());
         };
         let checked = label.value.check(label.keywords, value);
-        checked.map_err(|reason| format!("invalid label {key}={value}: {reason}"))
+        checked.map_err(|reason| invalid!("invalid label {key}={value}: {reason}"))
     }
 
     /// Returns a warning if the prefix looks like a typo of `skep`, or if the key has other separators, as in
@@ -151,9 +151,9 @@ impl Entry<'_> {
 ///
 /// # Errors
 /// An option begins with `skep.`.
-pub fn check_options(options: &Labels) -> Result<(), String> {
+pub fn check_options(options: &Labels) -> Result<(), InvalidValue> {
     match options.keys().find(|key| starts_with_ignore_case(key, PREFIX)) {
-        Some(key) => Err(format!(
+        Some(key) => Err(invalid!(
             "{key} has no effect as a driver option: set it with --label"
         )),
         None => Ok(()),
@@ -185,7 +185,8 @@ fn suggestion(key: &str) -> Option<String> {
 
 /// Describes the labels that have no effect.
 pub fn warnings<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<String> {
-    let warnings = entries.filter_map(|entry| entry.check_key().err().or_else(|| entry.misspelled_prefix()));
+    let key_error = |entry: Entry| entry.check_key().err().map(|error| error.0);
+    let warnings = entries.filter_map(|entry| key_error(entry).or_else(|| entry.misspelled_prefix()));
     warnings.take(MAX_WARNINGS).collect()
 }
 

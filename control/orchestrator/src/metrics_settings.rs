@@ -34,21 +34,21 @@ pub fn settings(swarm: &Labels) -> Option<MetricsAssignment> {
 ///
 /// # Errors
 /// The address is invalid. The message says why.
-pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
+pub fn parse_listen(text: &str) -> Result<SocketAddr, InvalidValue> {
     let port = text.strip_prefix(':').unwrap_or(text).parse::<u16>().ok();
     let any = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
     let address = any.or_else(|| text.parse().ok()).ok_or_else(|| {
-        format!("'{text}' is not an address to listen on: expected a port, or 0.0.0.0:{DEFAULT_PORT}")
+        invalid!("'{text}' is not an address to listen on: expected a port, or 0.0.0.0:{DEFAULT_PORT}")
     })?;
     let ip = address.ip();
     if !ip.is_unspecified() && !ip.is_loopback() {
-        return Err(format!(
+        return Err(invalid!(
             "all nodes listen on this address, and {ip} belongs to one: use 0.0.0.0 (all addresses), [::] (IPv6, too) or 127.0.0.1. \
              --allow restricts access"
         ));
     }
     match address.port() {
-        0 => Err("nodes need a port that Prometheus knows: 0 is none".to_string()),
+        0 => Err(invalid!("nodes need a port that Prometheus knows: 0 is none")),
         _ => Ok(address),
     }
 }
@@ -57,7 +57,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 ///
 /// # Errors
 /// The list is invalid. The message says why.
-pub fn parse_allowed(text: &str) -> Result<Vec<Address>, String> {
+pub fn parse_allowed(text: &str) -> Result<Vec<Address>, InvalidValue> {
     let mut networks = allow_list::parse(text)?;
     if networks.is_empty() {
         // An empty list allows all clients. The two `default()` values are `0.0.0.0/0` and `::/0`.
@@ -96,9 +96,10 @@ mod tests {
         assert!(
             parse_listen("192.0.2.1:7946")
                 .unwrap_err()
+                .0
                 .contains("belongs to one")
         );
-        assert!(parse_listen("7946/tcp").unwrap_err().contains("'7946/tcp'"));
+        assert!(parse_listen("7946/tcp").unwrap_err().0.contains("'7946/tcp'"));
         assert!(parse_listen("0").is_err());
     }
 

@@ -31,8 +31,8 @@ use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
 use skep_model::{
-    Address, Assignments, AttachmentId, Flow, FlowHistory, Nanos, NetworkId, NodeUsageStats, VolumeMarker,
-    VolumeSource,
+    Address, Assignments, AttachmentId, Flow, FlowHistory, InvalidValue, Nanos, NetworkId, NodeUsageStats,
+    VolumeMarker, VolumeSource, invalid,
 };
 use skep_monitoring::stats::measure;
 use skep_network::core::ports::{PortRecord, protocol_name};
@@ -209,8 +209,8 @@ impl NodeDaemon for Daemon {
         forward_to_task::dial(&self.context.engine, &self.member_channels()?, container_id, port).await
     }
 
-    fn check_route_label(&self, key: &str) -> Result<(), String> {
-        skep_routing::known_labels::check_skep_label(key)
+    fn check_route_label(&self, key: &str) -> Result<(), InvalidValue> {
+        skep_routing::known_labels::check_skep_label(key).map_err(|error| invalid!("{error}"))
     }
 
     fn sockets(&self) -> Sockets {

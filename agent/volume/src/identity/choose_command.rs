@@ -1,6 +1,6 @@
 //! Serves `skep volume choose` on a manager.
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 use skep_model::id::object_id;
 use skep_model::{BackupRef, Change, ClusterId, Timestamp, VolumeId};
@@ -42,7 +42,7 @@ pub struct ChooseVolume {
 /// # Errors
 /// Fails if the volume is not found. The message is meant for users.
 pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<VolumeDescription> {
-    let record = data_choice::find(state, reference).map_err(|text| anyhow!(text))?;
+    let record = data_choice::find(state, reference)?;
     let group = VolumeGroup::for_volume(state, record);
     let problem = match decide(&group) {
         Decision::Wait(cause, reason) => Some(candidates::problem(state, cause, reason)),
@@ -74,12 +74,11 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
 /// Fails if the volume is not found or has changed, or if the choice is invalid. The message is meant for
 /// users.
 pub fn choose(state: &ClusterState, request: &ChooseVolume) -> anyhow::Result<Change> {
-    let record = data_choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
+    let record = data_choice::find(state, &request.id)?;
     ensure!(
         record.generation == request.generation,
         "volume {} has changed: run the command again",
         record.name
     );
-    data_choice::change(state, record, request.choice.clone(), object_id(rand::random()))
-        .map_err(|text| anyhow!(text))
+    data_choice::change(state, record, request.choice.clone(), object_id(rand::random())).map_err(Into::into)
 }

@@ -192,7 +192,7 @@ pub(crate) fn propose_failover(
             .any(|task| task.service.name == name && should_run(task))
     };
     let proposed = |(node, volumes): (&Node, Vec<String>)| {
-        let owner = failover::propose(state, &node.id, &volumes);
+        let owner = failover::propose(state, &node.id, &volumes).map_err(|refused| refused.message);
         FailoverProposal {
             from_id: node.id.clone(),
             from: node_name(node).to_string(),
@@ -220,8 +220,7 @@ pub(crate) fn confirm_failover(
     state: &ClusterState,
     confirmed: &FailoverProposal,
 ) -> anyhow::Result<VolumeMove> {
-    let planned =
-        failover::propose(state, &confirmed.from_id, &confirmed.volumes).map_err(|reason| anyhow!(reason))?;
+    let planned = failover::propose(state, &confirmed.from_id, &confirmed.volumes)?;
     let (_, at) = confirmed.standby.as_ref().ok().context("there is no standby")?;
     let is_same = planned.volumes == confirmed.volumes
         && planned

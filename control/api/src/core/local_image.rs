@@ -2,7 +2,7 @@
 //! between this manager's build and the image that the service already has.
 
 use serde_json::Value;
-use skep_model::{LocalImage, NodeId, Service, ServiceSpec, Timestamp};
+use skep_model::{InvalidValue, LocalImage, NodeId, Service, ServiceSpec, Timestamp, invalid};
 use skep_orchestrator::local_image::{LABEL, PREFIX, reference};
 use skep_orchestrator::{labels, service_defaults};
 
@@ -52,7 +52,7 @@ pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
 ///
 /// # Errors
 /// Fails if the service's labels request a local image, but the image name is not a tag.
-pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Result<Source, String> {
+pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Result<Source, InvalidValue> {
     let name = &spec.task.container.image;
     let label = labels::flag(&spec.labels, LABEL);
     let same = old.filter(|old| {
@@ -64,7 +64,7 @@ pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Resu
     let is_tag = !name.is_empty() && !name.contains('@') && !name.starts_with("sha256:");
     match label {
         Some(true) if is_tag => Ok(Source::Local),
-        Some(true) => Err(format!(
+        Some(true) => Err(invalid!(
             "{LABEL}=true needs a tag, but the image is {name:?}: if Docker added the digest, use --no-resolve-image or --resolve-image never"
         )),
         None if is_tag && !names_registry(name) && !name.starts_with("skep-builtin:") => Ok(Source::Detect),

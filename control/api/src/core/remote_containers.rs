@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_model::{Assignments, NodeId, Task, TaskState, Timestamp};
+use skep_model::{Assignments, InvalidValue, NodeId, Task, TaskState, Timestamp, invalid};
 use skep_orchestrator::state::{ClusterState, should_run};
 
 use super::event::Event;
@@ -71,14 +71,14 @@ pub fn forward_target<'a>(
     state: &'a ClusterState,
     reference: &str,
     local_node_id: &NodeId,
-) -> Result<&'a Arc<Task>, String> {
+) -> Result<&'a Arc<Task>, InvalidValue> {
     let runs =
         |task: &&Arc<Task>| task.status.state() == TaskState::Running && !task_container_id(task).is_empty();
     let Some(service) = state.service_named(reference) else {
         let is_task = is_task_name(reference) || is_container_id(reference);
         let task = find_task(state, reference).filter(|_| is_task);
-        let task = task.ok_or_else(|| format!("there is no service or task {reference}"))?;
-        let stopped = || format!("{reference} does not run: skep explain {reference}");
+        let task = task.ok_or_else(|| invalid!("there is no service or task {reference}"))?;
+        let stopped = || invalid!("{reference} does not run: skep explain {reference}");
         return Some(task).filter(runs).ok_or_else(stopped);
     };
     let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
@@ -91,7 +91,7 @@ pub fn forward_target<'a>(
             &task.id,
         )
     });
-    best.ok_or_else(|| format!("service {reference} has no task that runs: skep explain {reference}"))
+    best.ok_or_else(|| invalid!("service {reference} has no task that runs: skep explain {reference}"))
 }
 
 /// Resolves `reference` among this node's own tasks, and returns the container's name.
@@ -264,7 +264,7 @@ mod tests {
             ..Service::default()
         };
         state.services.insert("s".into(), Arc::new(service));
-        assert!(to(&state, "web", "").unwrap_err().contains("no task that runs"));
+        assert!(to(&state, "web", "").unwrap_err().0.contains("no task that runs"));
         for (id, slot, runs, node) in [("a", 1, false, "n1"), ("b", 2, true, "n2"), ("c", 3, true, "n1")] {
             let state_of = if runs {
                 TaskState::Running
@@ -279,10 +279,11 @@ mod tests {
         assert_eq!(to(&state, "web", "n1").as_deref(), Ok("c"));
         assert_eq!(to(&state, "web", "n3").as_deref(), Ok("b"));
         assert_eq!(to(&state, "web.3", "n3").as_deref(), Ok("c"));
-        assert!(to(&state, "web.1", "n1").unwrap_err().contains("does not run"));
+        assert!(to(&state, "web.1", "n1").unwrap_err().0.contains("does not run"));
         assert!(
             to(&state, "shop", "n1")
                 .unwrap_err()
+                .0
                 .contains("no service or task shop")
         );
     }

@@ -5,6 +5,7 @@ use skep_model::api::condition::{Condition, State};
 use skep_model::api::finding::FindingId;
 use skep_model::api::silences::AddSilence;
 use skep_model::api::status::Status;
+use skep_model::{InvalidValue, invalid};
 use skep_orchestrator::conditions::silences::{is_named, object_name};
 use skep_orchestrator::state::ClusterState;
 
@@ -28,14 +29,14 @@ pub fn describe(check: &str, object: &str) -> String {
 ///
 /// # Errors
 /// The object is unknown or ambiguous, or it has no such finding. The message is user-facing.
-pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> Result<String, String> {
+pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> Result<String, InvalidValue> {
     let (check, name) = (request.check.as_str(), request.object.as_str());
     if check.is_empty()
         || !check
             .chars()
             .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
     {
-        return Err(format!(
+        return Err(invalid!(
             "{check:?} is not the name of a finding, such as node-down"
         ));
     }
@@ -49,14 +50,14 @@ pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> R
         [id] => id.as_str(),
         [] if status.conditions.iter().any(|one| one.object == name) => name,
         [] => {
-            return Err(format!(
+            return Err(invalid!(
                 "no object has the name {name:?}. {}",
                 suggestions(status)
             ));
         }
         _ => {
             let ids = Vec::from_iter(nodes.iter().map(|id| id.as_str())).join(", ");
-            return Err(format!(
+            return Err(invalid!(
                 "several nodes have the name {name}: use one of the ids {ids}"
             ));
         }
@@ -76,7 +77,7 @@ pub fn resolve(state: &ClusterState, status: &Status, request: &AddSilence) -> R
         let finding = describe(check, name);
         format!("there is no finding {finding} now: add --force to silence it in advance")
     };
-    Err(format!("{problem}. {}", suggestions(status)))
+    Err(invalid!("{problem}. {}", suggestions(status)))
 }
 
 fn suggestions(status: &Status) -> String {
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     /// The node `db` is down, and the service `db` fails.
-    fn resolved(check: &str, object: &str, force: bool) -> Result<String, String> {
+    fn resolved(check: &str, object: &str, force: bool) -> Result<String, InvalidValue> {
         let mut state = ClusterState::default();
         for (id, hostname) in [("id1", "db"), ("id2", "twin"), ("id3", "twin")] {
             let description = NodeDescription {
@@ -168,7 +169,7 @@ mod tests {
             ("node-down", "twin", true, "use one of the ids id2, id3"),
             ("Node Down", "db", true, "is not the name of a finding"),
         ] {
-            let error = resolved(check, object, force).unwrap_err();
+            let error = resolved(check, object, force).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -34,10 +34,7 @@ pub fn run(state: &mut ClusterState, at: ApplyContext, c: &RunService) -> ApplyR
                 "this run of {name} was decided on before"
             )));
         }
-        RunState::Running => {
-            start_run(cron, job, at, c)
-                .map_err(|text| failed_precondition(format!("service {name} {text}")))?;
-        }
+        RunState::Running => start_run(name, cron, job, at, c)?,
         RunState::Skipped | RunState::Missed => record_skipped(cron, c),
     }
     if let Some(tick) = c.tick.filter(|tick| !is_handled(*tick)) {
@@ -50,15 +47,16 @@ pub fn run(state: &mut ClusterState, at: ApplyContext, c: &RunService) -> ApplyR
 }
 
 fn start_run(
+    name: &str,
     cron: &mut CronStatus,
     job: &mut JobStatus,
     at: ApplyContext,
     c: &RunService,
-) -> Result<(), String> {
+) -> Result<(), Rejection> {
     let runs = cron.runs.iter_mut();
     for run in runs.filter(|run| run.state() == RunState::Running) {
         match c.concurrency() {
-            Concurrency::Forbid => return Err("runs already".to_string()),
+            Concurrency::Forbid => return Err(failed_precondition(format!("service {name} runs already"))),
             Concurrency::Allow => {}
             Concurrency::Replace => {
                 run.state = RunState::Replaced.into();

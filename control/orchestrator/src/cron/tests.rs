@@ -151,7 +151,7 @@ fn invalid_labels_are_reported() {
         let pairs = pairs
             .iter()
             .map(|(key, value)| (format!("skep.cron.{key}"), value.to_string()));
-        settings(&Labels::new(), &pairs.collect()).map(drop).unwrap_err()
+        settings(&Labels::new(), &pairs.collect()).unwrap_err().0
     };
     for (schedule, part) in [
         ("61 * * * *", "skep.cron.schedule=61 * * * *"),

@@ -3,7 +3,7 @@
 use super::value::Type;
 use super::*;
 
-fn check(scope: Scope, label: &str) -> Result<(), String> {
+fn check(scope: Scope, label: &str) -> Result<(), InvalidValue> {
     let (key, value) = label.split_once('=').unwrap();
     let entry = Entry { scope, key, value };
     entry.check_key().and_then(|()| entry.check_value())
@@ -53,7 +53,7 @@ fn invalid_key_gets_a_suggestion() {
             "expected skep or engine",
         ),
     ] {
-        let error = check(scope, label).unwrap_err();
+        let error = check(scope, label).unwrap_err().to_string();
         assert!(error.contains(expected), "{label}: {error}");
     }
 }
@@ -122,7 +122,9 @@ fn yes_has_one_spelling() {
             );
         }
     }
-    let error = check(Scope::Service, "skep.volume.backup=on").unwrap_err();
+    let error = check(Scope::Service, "skep.volume.backup=on")
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("expected true, false or a schedule"), "{error}");
 }
 

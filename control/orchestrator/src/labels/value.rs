@@ -4,7 +4,10 @@
 use std::net::IpAddr;
 
 use skep_model::ip_networks::parse_networks;
-use skep_model::{Nanos, address_ports, compose_names, device_label, duration, parse_ip, policy_rules};
+use skep_model::{
+    InvalidValue, Nanos, address_ports, compose_names, device_label, duration, invalid, parse_ip,
+    policy_rules,
+};
 
 use crate::constraint;
 use crate::cron_schedule::{Schedule, find_zone};
@@ -42,7 +45,7 @@ pub enum Type {
 }
 
 impl Type {
-    pub(super) fn check(self, keywords: &[&str], text: &str) -> Result<(), String> {
+    pub(super) fn check(self, keywords: &[&str], text: &str) -> Result<(), InvalidValue> {
         let is_valid = match self {
             _ if keywords.contains(&text) => true,
             Type::Keyword => false,
@@ -61,7 +64,7 @@ impl Type {
             Type::Links => return compose_names::parse_links(text).map(drop),
             Type::Schedule if keywords.is_empty() => return Schedule::parse(text, "").map(drop),
             Type::Schedule => {
-                let explain = |reason| format!("expected {}: {reason}", self.describe(keywords));
+                let explain = |reason| invalid!("expected {}: {reason}", self.describe(keywords));
                 return Schedule::parse(text, "").map(drop).map_err(explain);
             }
             Type::TimeZone => return find_zone(text).map(drop),
@@ -69,7 +72,7 @@ impl Type {
         };
         is_valid
             .then_some(())
-            .ok_or_else(|| format!("expected {}", self.describe(keywords)))
+            .ok_or_else(|| invalid!("expected {}", self.describe(keywords)))
     }
 
     /// Parses a duration within the type's limits.

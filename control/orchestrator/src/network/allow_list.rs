@@ -91,7 +91,7 @@ fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result
 }
 
 /// Parses the value of [`LABEL`]. Returns `None` if the label is absent.
-fn parse_label(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
+fn parse_label(labels: &Labels) -> Option<Result<Vec<IpNet>, InvalidValue>> {
     labels.get(LABEL).map(|text| parse(text))
 }
 

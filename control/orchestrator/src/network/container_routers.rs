@@ -25,7 +25,7 @@ pub fn task_sources(state: &ClusterState, task: &Task) -> Vec<Address> {
 pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>, Rejection> {
     let Some(text) = text else { return Ok(Vec::new()) };
     let refuse = |reason: String| invalid(format!("label {LABEL}: {reason}"));
-    let sources = parse(text).map_err(refuse)?;
+    let sources = parse(text).map_err(|error| refuse(error.to_string()))?;
     for source in sources.iter().map(|source| source.net()) {
         if let Some(owner) = owner(state, source) {
             return Err(refuse(format!("{source} overlaps {owner}")));

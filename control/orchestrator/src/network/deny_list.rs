@@ -18,9 +18,9 @@ pub const MAX_BANS: usize = 200_000;
 ///
 /// # Errors
 /// The text is neither, or the network has host bits. The message quotes the text.
-pub fn parse(text: &str) -> Result<IpNet, String> {
+pub fn parse(text: &str) -> Result<IpNet, InvalidValue> {
     if text.parse::<Address>().is_err() {
-        return Err(format!(
+        return Err(invalid!(
             "'{text}' is neither an address nor a network such as 203.0.113.0/24"
         ));
     }

@@ -27,7 +27,7 @@ const MAX_ZONES: usize = 8;
 ///
 /// # Errors
 /// The name is invalid.
-pub fn parse(text: &str) -> Result<String, String> {
+pub fn parse(text: &str) -> Result<String, InvalidValue> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     let is_label = |label: &str| {
         let is_plain = label
@@ -36,18 +36,18 @@ pub fn parse(text: &str) -> Result<String, String> {
         is_plain && !label.starts_with('-') && !label.ends_with('-') && (1..=63).contains(&label.len())
     };
     if !name.split('.').all(is_label) {
-        return Err(format!(
+        return Err(invalid!(
             "'{text}' is not a zone name: expected one such as swarm.example.lan"
         ));
     }
     if !name.contains('.') {
-        return Err(format!(
+        return Err(invalid!(
             "'{text}' has only one label, so it would shadow a top-level domain: use swarm.{name}"
         ));
     }
     // Leave space for service names in front of the zone's name.
     if name.len() > 180 {
-        return Err(format!("'{text}' is longer than 180 characters"));
+        return Err(invalid!("'{text}' is longer than 180 characters"));
     }
     Ok(name)
 }
@@ -63,13 +63,13 @@ pub fn zones(state: &ClusterState) -> BTreeSet<String> {
 ///
 /// # Errors
 /// The name is invalid, the zone already exists, or there are too many zones.
-pub fn add_zone(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
+pub fn add_zone(zones: &BTreeSet<String>, text: &str) -> Result<String, InvalidValue> {
     let name = parse(text)?;
     if zones.contains(&name) {
-        return Err(format!("the swarm serves zone {name} already"));
+        return Err(invalid!("the swarm serves zone {name} already"));
     }
     if zones.len() >= MAX_ZONES {
-        return Err(format!(
+        return Err(invalid!(
             "the swarm has {MAX_ZONES} zones, and there can be no more"
         ));
     }
@@ -81,10 +81,10 @@ pub fn add_zone(zones: &BTreeSet<String>, text: &str) -> Result<String, String> 
 ///
 /// # Errors
 /// There is no such zone.
-pub fn remove_zone(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, String> {
+pub fn remove_zone(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, InvalidValue> {
     let name = parse(text)?;
     if !zones.contains(&name) {
-        return Err(format!("the swarm has no zone {name}"));
+        return Err(invalid!("the swarm has no zone {name}"));
     }
     let left = zones.iter().filter(|zone| **zone != name).map(String::as_str);
     let left = left.collect::<Vec<_>>().join(",");
@@ -218,7 +218,7 @@ mod tests {
             ("a,b.lan", "is not a zone name"),
             ("lan", "use swarm.lan"),
         ] {
-            let error = parse(text).unwrap_err();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.contains(words), "{text}: {error}");
         }
     }
@@ -227,11 +227,16 @@ mod tests {
     fn adds_and_removes_zones() {
         let one = BTreeSet::from(["a.lan".to_string()]);
         assert_eq!(add_zone(&one, "B.lan"), Ok("a.lan,b.lan".to_string()));
-        assert!(add_zone(&one, "A.lan.").unwrap_err().contains("already"));
+        assert!(add_zone(&one, "A.lan.").unwrap_err().0.contains("already"));
         assert_eq!(remove_zone(&one, "a.LAN"), Ok(None));
-        assert!(remove_zone(&one, "b.lan").unwrap_err().contains("no zone b.lan"));
+        assert!(
+            remove_zone(&one, "b.lan")
+                .unwrap_err()
+                .0
+                .contains("no zone b.lan")
+        );
         let many: BTreeSet<String> = (0..MAX_ZONES).map(|n| format!("z{n}.lan")).collect();
-        assert!(add_zone(&many, "c.lan").unwrap_err().contains("no more"));
+        assert!(add_zone(&many, "c.lan").unwrap_err().0.contains("no more"));
     }
 
     #[test]

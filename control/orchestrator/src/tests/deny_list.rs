@@ -96,7 +96,7 @@ fn errors_quote_the_entry() {
         ("10.1.2.3/8", "write 10.0.0.0/8 or 10.1.2.3"),
         ("::ffff:10.0.0.1", "write it as IPv4"),
     ] {
-        let error = parse(text).unwrap_err();
+        let error = parse(text).unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
     }
 }

@@ -268,6 +268,7 @@ fn failover_starts_task_on_standby_and_reports_retained_data() {
     assert!(
         failover::propose(&world.state, &"n1".into(), &["data".into()])
             .unwrap_err()
+            .message
             .contains("not down")
     );
     world.set_state("n1", NodeState::Down);

@@ -2,6 +2,7 @@
 
 use skep_model::*;
 
+use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::{ClusterState, node_name};
 use crate::volume::replication::failover;
 use crate::volume_data::local_volumes;
@@ -22,22 +23,24 @@ pub enum Choice {
 ///
 /// # Errors
 /// No volume matches, or the name is ambiguous. The message is user-facing.
-pub fn find<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a VolumeRecord, String> {
+pub fn find<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a VolumeRecord, Rejection> {
     if let Some(record) = state.volumes.get(reference) {
         return Ok(record);
     }
     match Vec::from_iter(local_volumes::named(state, reference)).as_slice() {
         [record] => Ok(record),
-        [] => Err(format!("the swarm has no record of a volume {reference}")),
+        [] => Err(invalid(format!(
+            "the swarm has no record of a volume {reference}"
+        ))),
         several => {
             let ids: Vec<String> = several
                 .iter()
                 .map(|one| format!("{} (on {})", one.id, one.hostname))
                 .collect();
-            Err(format!(
+            Err(invalid(format!(
                 "several volumes are named {reference}: give one of the ids {}",
                 ids.join(", ")
-            ))
+            )))
         }
     }
 }
@@ -51,7 +54,7 @@ pub fn change(
     record: &VolumeRecord,
     choice: Choice,
     new_id: String,
-) -> Result<Change, String> {
+) -> Result<Change, Rejection> {
     let mut choose = ChooseVolume {
         id: record.id.clone(),
         generation: record.generation,
@@ -66,13 +69,13 @@ pub fn change(
             // The chosen node must be up. Choosing its data discards the standby copy, which may be the only
             // reachable data while the node is down.
             if !state.may_run(&choose.node_id) {
-                return Err(format!(
+                return Err(failed_precondition(format!(
                     "node {reference} is down: start it first, or choose other data"
-                ));
+                )));
             }
         }
         Choice::Backup(_, volumes) if !volumes.contains(&record.name) => {
-            return Err(format!("that backup does not have a volume {}", record.name));
+            return Err(invalid(format!("that backup has no volume {}", record.name)));
         }
         Choice::Backup(backup, volumes) => {
             choose.set_source(VolumeSource::Backup);
@@ -83,23 +86,23 @@ pub fn change(
     Ok(Change::ChooseVolume(choose))
 }
 
-fn node_id(state: &ClusterState, reference: &str) -> Result<NodeId, String> {
+fn node_id(state: &ClusterState, reference: &str) -> Result<NodeId, Rejection> {
     let nodes = state.nodes.values().filter(|node| !node.has_left);
     let found = nodes.filter(|node| node.id == reference || node_name(node) == reference);
     match Vec::from_iter(found).as_slice() {
         [node] => Ok(node.id.clone()),
-        [] => Err(format!("node {reference} not found")),
-        _ => Err(format!(
+        [] => Err(not_found("node", reference)),
+        _ => Err(invalid(format!(
             "several nodes have the name {reference}: give the node's id"
-        )),
+        ))),
     }
 }
 
 /// Builds the change that makes the standby copy the volume's data. If the volume's node is ready and can
 /// read its volumes, the copy is restored to that node. Otherwise the volume fails over to the standby node.
-fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
-    let replication =
-        lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no standby", record.name))?;
+fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, Rejection> {
+    let replication = lookup::newest_standby(state, record)
+        .ok_or_else(|| failed_precondition(format!("{} has no standby", record.name)))?;
     let mut group_volumes = VolumeGroup::for_volume(state, record).volumes.into_iter();
     if !state.is_ready(&record.node_id)
         || group_volumes.any(|volume| volume.state() == VolumeState::Unreadable)
@@ -112,10 +115,10 @@ fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Resul
         return Ok(Change::StartMoves(StartMoves { moves }));
     }
     if !state.may_run(&replication.to) {
-        return Err(format!(
+        return Err(failed_precondition(format!(
             "{} is the standby, and is down",
             state.name_of_node(&replication.to)
-        ));
+        )));
     }
     Ok(Change::StartVolumeJob(VolumeJob {
         id: id.into(),

@@ -49,24 +49,24 @@ pub fn bind_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// The path is not allowed. The message tells the user why.
-pub fn check_path(path: &str) -> Result<(), String> {
+pub fn check_path(path: &str) -> Result<(), InvalidValue> {
     let components: Vec<&str> = path.split('/').skip(1).collect();
     if !is_dir(path) || path.contains("{{") || components.iter().any(|component| component.is_empty()) {
-        return Err(format!("{path:?} is not a plain absolute path below /"));
+        return Err(invalid!("{path:?} is not a plain absolute path below /"));
     }
     // This also refuses `..`, and directories such as `.ssh`.
     if components.iter().any(|component| component.starts_with('.')) {
-        return Err(format!("{path} has a part that begins with a dot"));
+        return Err(invalid!("{path} has a part that begins with a dot"));
     }
     let is_in = |dirs: &[&str]| dirs.iter().any(|dir| is_within(path, dir));
     if SYSTEM_DIRS.contains(&components[0]) && !is_in(&USER_DATA_DIRS) || is_in(&PROGRAM_DIRS) {
-        return Err(format!(
+        return Err(invalid!(
             "{path} belongs to the system: keep the data below /srv, or in a named volume"
         ));
     }
     let is_too_high = components.len() < 2 || components[0] == "home" && components.len() < 3;
     match is_too_high {
-        true => Err(format!(
+        true => Err(invalid!(
             "{path} is a top-level directory or a home: name a directory inside it"
         )),
         false => Ok(()),
@@ -74,14 +74,14 @@ pub fn check_path(path: &str) -> Result<(), String> {
 }
 
 /// Checks the label. The error is a message for the user.
-pub fn check_label(spec: &ServiceSpec) -> Result<(), String> {
+pub fn check_label(spec: &ServiceSpec) -> Result<(), InvalidValue> {
     for dir in from_labels(&spec.labels) {
-        check_path(dir).map_err(|reason| format!("label {LABEL}: {reason}"))?;
+        check_path(dir).map_err(|reason| invalid!("label {LABEL}: {reason}"))?;
         if !bind_sources(&spec.task).any(|source| is_within(source, dir)) {
-            return Err(format!("label {LABEL}: the service has no bind mount of {dir}"));
+            return Err(invalid!("label {LABEL}: the service has no bind mount of {dir}"));
         }
         if let Some(outer) = from_labels(&spec.labels).find(|outer| *outer != dir && is_within(dir, outer)) {
-            return Err(format!(
+            return Err(invalid!(
                 "label {LABEL}: {dir} is inside {outer}; name only {outer}"
             ));
         }
@@ -129,11 +129,13 @@ mod tests {
         assert!(
             check("/srv/sho")
                 .unwrap_err()
+                .0
                 .contains("no bind mount of /srv/sho")
         );
         assert!(
             check("/srv/shop, /srv/shop/db")
                 .unwrap_err()
+                .0
                 .contains("is inside")
         );
         assert!(check("/").is_err());

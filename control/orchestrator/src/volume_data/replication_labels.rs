@@ -26,16 +26,16 @@ pub const DEFAULT_PAUSE: Nanos = SECOND;
 ///
 /// # Errors
 /// The text is not a valid replication interval.
-pub fn parse_interval(text: &str) -> Result<Nanos, String> {
+pub fn parse_interval(text: &str) -> Result<Nanos, InvalidValue> {
     labels::parse_duration(REPLICATION, text)
-        .ok_or_else(|| "a duration such as 1m is expected, from 1s to 24h".to_string())
+        .ok_or_else(|| invalid!("a duration such as 1m is expected, from 1s to 24h"))
 }
 
 /// Parses the constraints for standby nodes.
 ///
 /// # Errors
 /// The text is not a valid value for the label [`NODES`].
-pub fn parse_nodes(text: &str) -> Result<Vec<Constraint>, String> {
+pub fn parse_nodes(text: &str) -> Result<Vec<Constraint>, InvalidValue> {
     match text {
         ALL_NODES => Ok(Vec::new()),
         _ => constraint::parse_list(text),
@@ -79,10 +79,10 @@ pub fn is_enabled(spec: &ServiceSpec) -> bool {
 ///
 /// # Errors
 /// The labels contradict each other.
-pub fn check(spec: &ServiceSpec) -> Result<(), String> {
+pub fn check(spec: &ServiceSpec) -> Result<(), InvalidValue> {
     if failover_timeout(spec).is_some() && get(spec, REPLICATION) == OFF {
         let text = get(spec, FAILOVER);
-        return Err(format!(
+        return Err(invalid!(
             "label {FAILOVER}={text}: failover needs a standby, and the label {REPLICATION} is {OFF}"
         ));
     }

@@ -2,7 +2,7 @@
 //! create it.
 
 use skep_model::docker_socket::Sockets;
-use skep_model::{NetworkAttachment, NodeId};
+use skep_model::{InvalidValue, NetworkAttachment, NodeId};
 use skep_template::spec::ExpandError;
 
 use crate::task_files::FileMount;
@@ -35,9 +35,9 @@ pub enum CreateError {
     #[error("{0}")]
     Mount(String),
     #[error("{0}")]
-    Device(String),
+    Device(InvalidValue),
     #[error("{0}")]
-    Port(String),
+    Port(InvalidValue),
     /// The Engine is too old for an option, and would silently ignore it.
     #[error("{option} needs version 1.{since} of the Docker Engine's API, this node has 1.{have}")]
     EngineTooOld {

@@ -52,7 +52,7 @@ fn errors_name_the_entry() {
         ("all", "remove this label"),
         ("web,internet:443", "remove this label"),
     ] {
-        let error = parse_ingress(text).unwrap_err();
+        let error = parse_ingress(text).unwrap_err().to_string();
         assert!(error.contains(expected), "{text}: {error}");
     }
     let many_ports: Vec<String> = (1..=17).map(|port| format!("internet:{port}")).collect();
@@ -66,7 +66,7 @@ fn errors_name_the_entry() {
         ("https://example.com", "'https' is not internet"),
         (&many_ports.join(","), "the limit is 16"),
     ] {
-        let error = parse_egress(text).unwrap_err();
+        let error = parse_egress(text).unwrap_err().to_string();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }

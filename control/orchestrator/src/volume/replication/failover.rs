@@ -5,6 +5,7 @@
 use skep_model::api::advice::Advice;
 use skep_model::*;
 
+use crate::errors::failed_precondition;
 use crate::state::{By, ClusterState, node_name, node_removal_advice};
 use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local_volumes;
@@ -158,12 +159,12 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
 ///
 /// # Errors
 /// No standby can take over now. The message is user-facing.
-pub fn propose(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Result<VolumeMove, String> {
+pub fn propose(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Result<VolumeMove, Rejection> {
     if has_source(state, node_id, volumes) {
         let name = state.name_of_node(node_id);
-        return Err(format!(
+        return Err(failed_precondition(format!(
             "{name} is not down, so 'skep volume move' can move the data without a loss"
-        ));
+        )));
     }
     let users = VolumeUsers::on_node(state, node_id);
     let fail_over_to = |replication: &VolumeReplication| {
@@ -173,20 +174,22 @@ pub fn propose(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Re
             .iter()
             .find(|volume| !replication.volumes.contains(volume))
         {
-            return Err(format!("the standby lacks {missing}, which the same tasks use"));
+            let text = format!("the standby lacks {missing}, which the same tasks use");
+            return Err(failed_precondition(text));
         }
         let standby = state
             .nodes
             .get(&replication.to)
-            .ok_or("the standby node was removed")?;
+            .ok_or_else(|| failed_precondition("the standby node was removed"))?;
         if standby.state() == NodeState::Down {
-            return Err(format!("{} is the standby, and is down too", node_name(standby)));
+            let text = format!("{} is the standby, and is down too", node_name(standby));
+            return Err(failed_precondition(text));
         }
         if let Some(reason) = group
             .failed_precondition()
             .or_else(|| group.unschedulable_reason(standby, &[]))
         {
-            return Err(reason);
+            return Err(failed_precondition(reason));
         }
         Ok(VolumeMove {
             volumes: replication.volumes.clone(),
@@ -204,7 +207,7 @@ pub fn propose(state: &ClusterState, node_id: &NodeId, volumes: &[String]) -> Re
         .map(fail_over_to);
     let newest = results
         .next()
-        .unwrap_or_else(|| Err("there is no standby".to_string()));
+        .unwrap_or_else(|| Err(failed_precondition("there is no standby")));
     newest.or_else(|reason| results.find_map(Result::ok).ok_or(reason))
 }
 
