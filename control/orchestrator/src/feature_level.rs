@@ -93,7 +93,7 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
         return Ok(());
     }
     Err(failed_precondition(format!(
-        "this needs feature level {needed}, and the swarm is at level {level}: install the new version on every node, then run 'skep upgrade finish'"
+        "the change needs feature level {needed}, and the swarm is at level {level}: install the new version on every node, then run 'skep upgrade finish'"
     )))
 }
 

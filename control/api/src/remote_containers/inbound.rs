@@ -67,7 +67,7 @@ async fn authorize_task(api: &Api, tunnel: &TunnelRequest, action: &[&str]) -> R
 }
 
 fn forbidden() -> ApiError {
-    api_error(StatusCode::FORBIDDEN, "this connection is for something else")
+    api_error(StatusCode::FORBIDDEN, "the tunnel was opened for another request")
 }
 
 fn publish_access_event(api: &Api, tunnel: &TunnelRequest, name: &str, action: &[&str]) {

@@ -450,7 +450,7 @@ pub async fn call_with_timeout<Q, A, F: Future<Output = Result<tonic::Response<A
 ) -> Result<A, tonic::Status> {
     match tokio::time::timeout(deadline, call(request_with_timeout(request, deadline))).await {
         Ok(response) => response.map(tonic::Response::into_inner),
-        Err(_) => Err(tonic::Status::deadline_exceeded("it did not respond in time")),
+        Err(_) => Err(tonic::Status::deadline_exceeded("the call timed out")),
     }
 }
 

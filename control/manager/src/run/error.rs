@@ -40,7 +40,7 @@ pub enum RunError {
     #[error("this node is part of a swarm already")]
     AlreadyMember,
     /// The unlock key is missing or wrong.
-    #[error("what this node stored is locked")]
+    #[error("the stored state of this node is locked")]
     Locked,
     #[error("the swarm's unlock key")]
     UnlockKey(#[source] crate::ca::InvalidKey),

@@ -154,7 +154,7 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelVolumeJob) -
     if job.phase() == VolumeJobPhase::Swapping && state.nodes.contains_key(&job.node_id) {
         let node = state.name_of_node(&job.node_id);
         return Err(failed_precondition(format!(
-            "it is too late: {node} may have swapped the data"
+            "the job can no longer be cancelled: {node} may have swapped the data"
         )));
     }
     fail(state, at, &c.id, &c.reason);

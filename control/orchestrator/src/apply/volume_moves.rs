@@ -122,7 +122,7 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelMove) -> App
         let volumes = volume_move.volumes.join(", ");
         let to = state.name_of_node(&volume_move.to);
         return Err(failed_precondition(format!(
-            "it is too late: {volumes} has moved to {to}"
+            "the move can no longer be cancelled: {volumes} has moved to {to}"
         )));
     }
     fail(state, at, &c.id, "the move was cancelled");
