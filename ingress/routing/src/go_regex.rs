@@ -4,6 +4,7 @@ mod translate;
 
 use regex::{Regex, RegexBuilder};
 
+use crate::label_problem::{LabelError, invalid};
 use translate::translate;
 
 /// Max size of a compiled expression, in bytes. A larger expression is most likely a mistake, such as
@@ -13,14 +14,14 @@ const SIZE_LIMIT: usize = 1 << 20;
 /// Compiles a regular expression in Go's syntax.
 ///
 /// # Errors
-/// Returns a message for users if the pattern is invalid or too large.
-pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
+/// The pattern is invalid or too large.
+pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, LabelError> {
     let built = RegexBuilder::new(&translate(pattern))
         .case_insensitive(ignores_case)
         .size_limit(SIZE_LIMIT)
         .build();
     built.map_err(|error| match error {
-        regex::Error::CompiledTooBig(_) => format!("the regular expression `{pattern}` is too large"),
+        regex::Error::CompiledTooBig(_) => invalid!("the regular expression `{pattern}` is too large"),
         error => {
             // The `regex` crate's message spans several lines to mark the position. Only its last line
             // describes the error.
@@ -30,7 +31,7 @@ pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
                 .last()
                 .unwrap_or_default()
                 .trim_start_matches("error: ");
-            format!("the regular expression `{pattern}` is invalid: {last}")
+            invalid!("the regular expression `{pattern}` is invalid: {last}")
         }
     })
 }
@@ -89,11 +90,12 @@ mod tests {
 
     #[test]
     fn errors_fit_into_one_line() {
-        let error = compile("/(css", false).unwrap_err();
+        let error = compile("/(css", false).unwrap_err().to_string();
         assert_eq!(error, "the regular expression `/(css` is invalid: unclosed group");
         assert!(
             compile("(a{1000}){1000}", false)
                 .unwrap_err()
+                .to_string()
                 .ends_with("too large")
         );
     }

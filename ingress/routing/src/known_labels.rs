@@ -6,6 +6,7 @@ mod list;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use crate::label_problem::{LabelError, invalid};
 use list::LABELS;
 pub use list::{Label, Support};
 use strsim::levenshtein as distance;
@@ -65,14 +66,14 @@ pub fn find(key: &str) -> Option<LabelMatch<'_>> {
 ///
 /// # Errors
 /// Fails if the key begins with `skep.http.` and is unknown.
-pub fn check_skep_label(key: &str) -> Result<(), String> {
+pub fn check_skep_label(key: &str) -> Result<(), LabelError> {
     let lower = key.to_lowercase();
     if !lower.starts_with("skep.http.") || find(&lower).is_some() {
         return Ok(());
     }
     Err(match nearest(&lower) {
-        Some(known) => format!("unknown label {key} (did you mean {known}?)"),
-        None => format!("unknown label {key} (docs/reference/gateway-labels.md lists all options)"),
+        Some(known) => invalid!("unknown label {key} (did you mean {known}?)"),
+        None => invalid!("unknown label {key} (docs/reference/gateway-labels.md lists all options)"),
     })
 }
 

@@ -2,6 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Why a label cannot be used, as a message for users.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LabelError(pub(crate) String);
+
+/// Builds a [`LabelError`] from the arguments of `format!`.
+macro_rules! invalid {
+    ($($message:tt)*) => { $crate::label_problem::LabelError(format!($($message)*)) };
+}
+pub(crate) use invalid;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub severity: Severity,
@@ -27,12 +38,12 @@ pub enum Severity {
 }
 
 impl Problem {
-    pub fn new(severity: Severity, label: impl Into<String>, text: impl Into<String>) -> Problem {
+    pub fn new(severity: Severity, label: impl Into<String>, text: impl ToString) -> Problem {
         Problem {
             severity,
             service: String::new(),
             label: label.into(),
-            text: text.into(),
+            text: text.to_string(),
             suggestions: Vec::new(),
         }
     }

@@ -22,6 +22,7 @@ pub(crate) mod resolve;
 use std::sync::Arc;
 
 use super::known_labels::{self, Support};
+use super::label_problem::{LabelError, invalid};
 use super::labels::{Fields, Options};
 use super::settings::Settings;
 use context::Middleware;
@@ -30,8 +31,8 @@ use context::Middleware;
 /// other middlewares, so `middlewares/registry.rs` handles it.
 ///
 /// # Errors
-/// Returns a message for users if the labels are invalid.
-pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>, String> {
+/// The labels are invalid.
+pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>, LabelError> {
     let kind = kind(fields)?;
     let prefix = format!("{kind}.");
     let options = Options::new(fields, &prefix);
@@ -54,7 +55,7 @@ pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>
         "retry" => proxy_options::retry(&options)?,
         "stripprefix" => path_rewrite::strip_prefix(&options)?,
         "stripprefixregex" => path_rewrite::strip_prefix_regex(&options)?,
-        _ => return Err(format!("`{kind}` is not supported")),
+        _ => return Err(invalid!("`{kind}` is not supported")),
     };
     // Reject options that the middleware did not read, because the user may rely on them for access control.
     let is_needed = |key: &&str| {
@@ -63,19 +64,19 @@ pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>
         **key != *kind && found != Some(Support::Partly)
     };
     match options.unread().into_iter().find(is_needed) {
-        Some(key) => Err(format!("`{key}` has no effect here")),
+        Some(key) => Err(invalid!("`{key}` has no effect here")),
         None => Ok(middleware),
     }
 }
 
 /// Returns the middleware's kind, such as `basicauth`. In the labels, it follows the middleware's name.
-pub fn kind(fields: &Fields) -> Result<String, String> {
+pub fn kind(fields: &Fields) -> Result<String, LabelError> {
     let mut kinds: Vec<&str> = fields.keys().filter_map(|key| key.split('.').next()).collect();
     kinds.dedup();
     match kinds[..] {
         [kind] => Ok(kind.to_string()),
-        [] => Err("it has no settings".to_string()),
-        _ => Err(format!(
+        [] => Err(invalid!("it has no settings")),
+        _ => Err(invalid!(
             "it is of several kinds ({}); give each a name of its own",
             kinds.join(", ")
         )),

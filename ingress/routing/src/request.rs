@@ -10,6 +10,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 
 use crate::feed::Host;
+use crate::label_problem::{LabelError, invalid};
 
 /// The parts of a request that rules and middlewares inspect.
 #[derive(Clone, Copy, Debug)]
@@ -202,10 +203,10 @@ pub fn split_port(authority: &str) -> (&str, &str) {
     authority.split_at(colon.unwrap_or(authority.len()))
 }
 
-pub fn header_name(text: &str) -> Result<HeaderName, String> {
-    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{text}` is not a header name"))
+pub fn header_name(text: &str) -> Result<HeaderName, LabelError> {
+    HeaderName::from_bytes(text.as_bytes()).map_err(|_| invalid!("`{text}` is not a header name"))
 }
 
-pub fn header_value(text: &str) -> Result<HeaderValue, String> {
-    HeaderValue::from_str(text).map_err(|_| format!("`{text}` has characters that no header may have"))
+pub fn header_value(text: &str) -> Result<HeaderValue, LabelError> {
+    HeaderValue::from_str(text).map_err(|_| invalid!("`{text}` has characters that no header may have"))
 }

@@ -107,7 +107,7 @@ impl Table {
         for router in self.router_statuses() {
             if let State::NotServed(reason) = &router.state
                 && !router.has_conflict
-                && router.spec.rule.as_ref().err() != Some(reason)
+                && router.spec.rule.as_ref().err().map(|error| &error.0) != Some(reason)
             {
                 continue;
             }

@@ -10,6 +10,7 @@ mod traefik_v2;
 
 use std::collections::BTreeSet;
 
+use crate::label_problem::LabelError;
 use matcher::Matcher;
 pub use matcher::{HostKey, MatchInput, parse_network};
 use syntax::Expression;
@@ -45,10 +46,7 @@ pub enum MatchMode {
 
 impl Rule {
     /// Compiles a rule. For a rule in v2's syntax, also returns its text in v3's syntax.
-    ///
-    /// # Errors
-    /// Returns a message for users that says what is wrong and where.
-    pub fn parse(text: &str, syntax: Syntax) -> Result<(Rule, Option<String>), String> {
+    pub fn parse(text: &str, syntax: Syntax) -> Result<(Rule, Option<String>), LabelError> {
         let parsed = syntax::parse(text)?;
         let modern = traefik_v2::to_v3(&parsed, syntax);
         let tree = compile(&modern, false)?;
@@ -110,7 +108,7 @@ impl Rule {
     }
 }
 
-fn compile(expression: &Expression, is_negated: bool) -> Result<Node, String> {
+fn compile(expression: &Expression, is_negated: bool) -> Result<Node, LabelError> {
     let children = |parts: &[Expression]| {
         parts
             .iter()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::label_problem::{Problem, Severity};
+use super::label_problem::{LabelError, Problem, Severity, invalid};
 use super::rule::parse_network;
 use super::{known_labels, labels};
 use crate::feed::Labels;
@@ -94,8 +94,8 @@ impl Settings {
             let result = match known_labels::find(&key) {
                 Some(_) => settings.set(name, value.trim()),
                 None => Err(known_labels::nearest(&key).map_or_else(
-                    || "there is no such setting".to_string(),
-                    |near| format!("there is no such setting; is it `{near}`?"),
+                    || invalid!("there is no such setting"),
+                    |near| invalid!("there is no such setting; is it `{near}`?"),
                 )),
             };
             if let Err(error) = result {
@@ -105,18 +105,18 @@ impl Settings {
         (settings, problems)
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+    fn set(&mut self, name: &str, value: &str) -> Result<(), LabelError> {
         match name {
             "entrypoints" => {
                 for pair in labels::list(value) {
                     let (name, port) = pair
                         .split_once('=')
-                        .ok_or_else(|| format!("`{pair}` must be NAME=http, NAME=https or NAME=none"))?;
+                        .ok_or_else(|| invalid!("`{pair}` must be NAME=http, NAME=https or NAME=none"))?;
                     let port = match port.trim() {
                         "http" => Some(Port::Http),
                         "https" => Some(Port::Https),
                         "none" => None,
-                        other => return Err(format!("`{other}` must be http, https or none")),
+                        other => return Err(invalid!("`{other}` must be http, https or none")),
                     };
                     self.entry_points.insert(name.trim().to_lowercase(), port);
                 }
@@ -133,17 +133,17 @@ impl Settings {
                 let names = labels::list(value).into_iter().map(|name| {
                     is_wildcard(name)
                         .then(|| name.to_lowercase())
-                        .ok_or_else(|| format!("`{name}` is not a wildcard such as *.example.com"))
+                        .ok_or_else(|| invalid!("`{name}` is not a wildcard such as *.example.com"))
                 });
                 self.wildcards = names.collect::<Result<_, _>>()?;
             }
             "access-log" if !matches!(value, "" | "off" | "json") => {
-                return Err(format!("`{value}` must be json or off"));
+                return Err(invalid!("`{value}` must be json or off"));
             }
             "acme"
                 if !matches!(value, "" | "true" | "false" | "staging") && !value.starts_with("https://") =>
             {
-                return Err(format!(
+                return Err(invalid!(
                     "`{value}` must be true, staging, false, or an address that begins with https://"
                 ));
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
+use super::label_problem::LabelError;
 use super::labels;
 use super::middleware_chain::{Chain, ChainRun, Step};
 use super::middlewares::context::Uptime;
@@ -118,7 +119,7 @@ pub fn describe_route(table: &Table, request: &TestRequest) -> String {
 
 /// Builds a chain of the middlewares `names`. `lines` are their labels, without the prefix
 /// `traefik.http.middlewares.`.
-pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain, String> {
+pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain, LabelError> {
     let lines: Vec<String> = lines
         .iter()
         .map(|line| format!("traefik.http.middlewares.{line}"))

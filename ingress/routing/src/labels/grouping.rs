@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::value_parser::Fields;
 use crate::feed::Labels;
 use crate::known_labels::{self, Section, Support};
-use crate::label_problem::{Problem, Severity};
+use crate::label_problem::{LabelError, Problem, Severity, invalid};
 
 #[derive(Debug, Default)]
 pub struct GroupedLabels {
@@ -30,7 +30,7 @@ pub struct LabelGroup {
     pub label: String,
     pub fields: Fields,
     /// The error if one of the labels is unknown or not supported.
-    pub refused: Option<String>,
+    pub refused: Option<LabelError>,
 }
 
 /// A middleware as its labels define it. Two middlewares with equal names and fields are the same.
@@ -97,7 +97,7 @@ pub fn group_labels(labels: &Labels) -> GroupedLabels {
         if found.label.support == Support::No {
             named
                 .refused
-                .get_or_insert_with(|| format!("`{}` is not supported", found.field));
+                .get_or_insert_with(|| invalid!("`{}` is not supported", found.field));
         }
         named.fields.insert(found.field.to_string(), value);
     }
@@ -126,7 +126,7 @@ fn refuse(groups: &mut Groups, key: &str) {
     }
     named
         .refused
-        .get_or_insert_with(|| format!("there is no label `{field}`"));
+        .get_or_insert_with(|| invalid!("there is no label `{field}`"));
 }
 
 fn unknown(label: &str, key: &str) -> Problem {

@@ -5,7 +5,7 @@ use sha1::{Digest, Sha1};
 
 use super::grouping::LabelGroup;
 use super::value_parser::{Options, parse_port};
-use crate::label_problem::{Problem, Severity};
+use crate::label_problem::{LabelError, Problem, Severity, invalid};
 
 /// A *target* is the destination of a router's requests. Traefik calls it a service. One swarm service can
 /// define several targets, with different ports.
@@ -13,7 +13,7 @@ use crate::label_problem::{Problem, Severity};
 pub struct TargetSpec {
     pub name: String,
     /// The tasks' port, or why the target has no port.
-    pub port: Result<u16, String>,
+    pub port: Result<u16, LabelError>,
     pub scheme: Scheme,
     pub passes_host: bool,
     pub sticky: Option<Sticky>,
@@ -62,7 +62,7 @@ pub fn parse(
 }
 
 impl TargetSpec {
-    fn closed(name: &str, reason: String) -> TargetSpec {
+    fn closed(name: &str, reason: LabelError) -> TargetSpec {
         TargetSpec {
             name: name.to_string(),
             port: Err(reason),
@@ -73,7 +73,7 @@ impl TargetSpec {
     }
 }
 
-fn target(service: &LabelGroup, port: Option<&str>) -> Result<TargetSpec, String> {
+fn target(service: &LabelGroup, port: Option<&str>) -> Result<TargetSpec, LabelError> {
     if let Some(reason) = &service.refused {
         return Err(reason.clone());
     }
@@ -81,7 +81,7 @@ fn target(service: &LabelGroup, port: Option<&str>) -> Result<TargetSpec, String
     let Some(port) = options.text("server.port").or(port) else {
         // A missing port is not reported as a label problem here. Instead, each router that uses the target
         // shows the reason in its state.
-        let reason = format!(
+        let reason = invalid!(
             "its service has no port: write `{}.loadbalancer.server.port=80`, or whichever it is",
             service.label
         );
@@ -94,7 +94,7 @@ fn target(service: &LabelGroup, port: Option<&str>) -> Result<TargetSpec, String
             "http" | "" => Scheme::Http,
             "https" => Scheme::Https,
             "h2c" => Scheme::H2c,
-            other => return Err(format!("the scheme `{other}` must be http, https or h2c")),
+            other => return Err(invalid!("the scheme `{other}` must be http, https or h2c")),
         },
         passes_host: options.text("passhostheader").is_none() || options.flag("passhostheader")?,
         sticky: sticky(&service.name, &options)?,
@@ -103,7 +103,7 @@ fn target(service: &LabelGroup, port: Option<&str>) -> Result<TargetSpec, String
 
 /// Parses the sticky cookie options like Traefik's `pkg/server/service/loadbalancer/sticky.go`. The
 /// attributes are in the order of Go's `http.Cookie`.
-fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String> {
+fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, LabelError> {
     let is_off = |name| {
         options
             .text(name)
@@ -120,7 +120,7 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
         if is_valid {
             Ok(value)
         } else {
-            Err(format!(
+            Err(invalid!(
                 "`sticky.cookie.{name}` has a character that no cookie may have"
             ))
         }
@@ -148,7 +148,7 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
         "lax" => "; SameSite=Lax",
         "strict" => "; SameSite=Strict",
         other => {
-            return Err(format!(
+            return Err(invalid!(
                 "`sticky.cookie.samesite`: `{other}` must be none, lax or strict"
             ));
         }
@@ -161,7 +161,7 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
             format!("_{}", hex::encode(&hash[..3]))
         }
         name if name.contains([' ', '=', ',', '"']) => {
-            return Err(format!("`{name}` is not a cookie name"));
+            return Err(invalid!("`{name}` is not a cookie name"));
         }
         name => name.to_string(),
     };

@@ -8,7 +8,7 @@ use super::grouping::LabelGroup;
 use super::load_balancers::TargetSpec;
 use super::names::lookup_key;
 use super::value_parser::{self, Options};
-use crate::label_problem::{Problem, Severity};
+use crate::label_problem::{LabelError, Problem, Severity, invalid};
 use crate::rule::{Rule, Syntax};
 
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct RouterSpec {
     /// The rule as written, or the default rule for the service's name.
     pub text: String,
     /// The compiled rule, or the error in `text`.
-    pub rule: Result<Rule, String>,
+    pub rule: Result<Rule, LabelError>,
     /// The router's priority. If several routers match a request, the highest priority wins.
     pub priority: i64,
     pub entry_points: Vec<String>,
@@ -25,7 +25,7 @@ pub struct RouterSpec {
     pub service: ServiceRef,
     pub tls: Option<TlsSpec>,
     /// The reason why the router cannot work as its labels describe, if any.
-    pub refused: Option<String>,
+    pub refused: Option<LabelError>,
     /// An estimate of which requests the router was meant to match. It is set only if the rule or the
     /// priority is invalid, or if a label is unknown or unsupported.
     pub estimate: Option<Estimate>,
@@ -36,7 +36,7 @@ pub struct RouterSpec {
 pub struct Estimate {
     pub rule: Rule,
     pub priority: i64,
-    pub error: String,
+    pub error: LabelError,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,13 +151,13 @@ fn router(
     }
 }
 
-/// Returns an error message if the router names TLS options other than `default`. Such options are defined in
+/// Returns an error if the router names TLS options other than `default`. Such options are defined in
 /// Traefik's files and may demand client certificates, so ignoring them could expose a service.
-fn tls_options(options: &Options<'_>) -> Option<String> {
+fn tls_options(options: &Options<'_>) -> Option<LabelError> {
     let name = options
         .text("tls.options")
         .filter(|name| !matches!(lookup_key(name).as_str(), "" | "default"))?;
-    Some(format!(
+    Some(invalid!(
         "`tls.options={name}` could require client certificates, which are not supported; remove it if it does not"
     ))
 }

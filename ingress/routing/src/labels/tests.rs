@@ -27,7 +27,7 @@ fn an_unknown_label_closes_its_router() {
     let refused = parsed
         .routers
         .iter()
-        .map(|router| (&*router.name, router.refused.as_deref()));
+        .map(|router| (&*router.name, router.refused.as_ref().map(|error| &*error.0)));
     let refused: Vec<_> = refused.collect();
     assert_eq!(
         refused,
@@ -221,6 +221,7 @@ fn parses_load_balancer_options() {
         target(&["passhostheader=true"])
             .port
             .unwrap_err()
+            .to_string()
             .contains("traefik.http.services.a.loadbalancer.server.port=80")
     );
     for wrong in [

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use skep_model::duration::parse_go;
 
+use crate::label_problem::{LabelError, invalid};
+
 /// Label values by key. The key is the part of the label after the user-chosen name, in lower case, such as
 /// `basicauth.users`.
 pub type Fields = BTreeMap<String, String>;
@@ -51,21 +53,21 @@ impl<'a> Options<'a> {
 
     /// # Errors
     /// The option is missing or empty.
-    pub fn required(&self, name: &str) -> Result<&'a str, String> {
+    pub fn required(&self, name: &str) -> Result<&'a str, LabelError> {
         self.non_empty(name)
-            .ok_or_else(|| format!("`{}{name}` is missing", self.prefix))
+            .ok_or_else(|| invalid!("`{}{name}` is missing", self.prefix))
     }
 
     /// A boolean option; false if absent.
-    pub fn flag(&self, name: &str) -> Result<bool, String> {
+    pub fn flag(&self, name: &str) -> Result<bool, LabelError> {
         Ok(self.parse(name, flag)?.unwrap_or_default())
     }
 
-    pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
+    pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, LabelError> {
         self.parse(name, |text| {
             text.trim()
                 .parse()
-                .map_err(|_| format!("`{text}` is not a valid number"))
+                .map_err(|_| invalid!("`{text}` is not a valid number"))
         })
     }
 
@@ -83,12 +85,12 @@ impl<'a> Options<'a> {
     pub fn parse_list<T>(
         &self,
         name: &str,
-        parse: impl Fn(&str) -> Result<T, String>,
-    ) -> Result<Vec<T>, String> {
+        parse: impl Fn(&str) -> Result<T, LabelError>,
+    ) -> Result<Vec<T>, LabelError> {
         self.list(name).into_iter().map(parse).collect()
     }
 
-    pub fn duration(&self, name: &str) -> Result<Option<Duration>, String> {
+    pub fn duration(&self, name: &str) -> Result<Option<Duration>, LabelError> {
         self.parse(name, duration)
     }
 
@@ -125,18 +127,18 @@ impl<'a> Options<'a> {
     }
 
     /// Parses an option if it is present. An error names the option.
-    fn parse<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, String> {
-        let value = self.text(name).map(parse).transpose();
-        value.map_err(|error| format!("`{}{name}`: {error}", self.prefix))
+    fn parse<T>(&self, name: &str, read: fn(&str) -> Result<T, LabelError>) -> Result<Option<T>, LabelError> {
+        let value = self.text(name).map(read).transpose();
+        value.map_err(|error| invalid!("`{}{name}`: {error}", self.prefix))
     }
 }
 
 /// Accepts the same words as Go's `strconv.ParseBool`.
-pub fn flag(text: &str) -> Result<bool, String> {
+pub fn flag(text: &str) -> Result<bool, LabelError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!("`{text}` must be `true` or `false`")),
+        _ => Err(invalid!("`{text}` must be `true` or `false`")),
     }
 }
 
@@ -147,17 +149,17 @@ pub fn list(text: &str) -> Vec<&str> {
         .collect()
 }
 
-pub fn parse_port(text: &str) -> Result<u16, String> {
+pub fn parse_port(text: &str) -> Result<u16, LabelError> {
     let port = text.parse().ok().filter(|port| *port != 0);
-    port.ok_or_else(|| format!("`{text}` is not a port"))
+    port.ok_or_else(|| invalid!("`{text}` is not a port"))
 }
 
 /// Reads a number of seconds such as `90`, or a Go duration such as `1m30s`.
-fn duration(text: &str) -> Result<Duration, String> {
+fn duration(text: &str) -> Result<Duration, LabelError> {
     if let Ok(seconds) = text.parse() {
         return Ok(Duration::from_secs(seconds));
     }
-    let nanos = parse_go(text).ok_or_else(|| format!("`{text}` is not a duration such as 30s or 1m30s"))?;
+    let nanos = parse_go(text).ok_or_else(|| invalid!("`{text}` is not a duration such as 30s or 1m30s"))?;
     Ok(Duration::from_nanos(nanos.unsigned_abs()))
 }
 
@@ -189,9 +191,9 @@ mod tests {
         assert_eq!(options.unread(), ["a.x", "a.yy"]);
         assert_eq!(options.number::<u8>("x"), Ok(Some(1)));
         assert_eq!(
-            options.flag("yy").unwrap_err(),
+            options.flag("yy").unwrap_err().to_string(),
             "`a.yy`: `2` must be `true` or `false`"
         );
-        assert_eq!(options.required("z").unwrap_err(), "`a.z` is missing");
+        assert_eq!(options.required("z").unwrap_err().to_string(), "`a.z` is missing");
     }
 }

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 
 use super::context::{Flow, Middleware, RequestContext};
 use super::request_source::IpStrategy;
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::Options;
 use crate::request::Reply;
 use crate::rule::parse_network;
@@ -19,10 +20,10 @@ struct AllowList {
     status: StatusCode,
 }
 
-pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let networks = options.parse_list("sourcerange", parse_network)?;
     if networks.is_empty() {
-        return Err("`sourcerange` is missing".to_string());
+        return Err(invalid!("`sourcerange` is missing"));
     }
     let status = options
         .number::<u16>("rejectstatuscode")?
@@ -31,7 +32,7 @@ pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     Ok(Arc::new(AllowList {
         networks,
         strategy: IpStrategy::read(options, "ipstrategy")?,
-        status: StatusCode::from_u16(status).map_err(|_| format!("`{status}` is not a status"))?,
+        status: StatusCode::from_u16(status).map_err(|_| invalid!("`{status}` is not a status"))?,
     }))
 }
 

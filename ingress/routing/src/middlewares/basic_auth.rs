@@ -13,6 +13,7 @@ use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
 
 use super::context::{Flow, Middleware, RequestContext};
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::Options;
 use crate::request::{HeaderEdit, Reply, Request, header_name, header_value};
 use hash::Hash;
@@ -46,13 +47,13 @@ impl std::fmt::Debug for User {
     }
 }
 
-pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let mut users = BTreeMap::new();
     for user in options.list("users") {
-        let (name, hash) = user
-            .split_once(':')
-            .ok_or("`basicauth.users` must be NAME:HASH, as `htpasswd -nB NAME` prints it")?;
-        let hash = Hash::new(hash).map_err(|error| format!("`basicauth.users`, user `{name}`: {error}"))?;
+        let (name, hash) = user.split_once(':').ok_or_else(|| {
+            invalid!("`basicauth.users` must be NAME:HASH, as `htpasswd -nB NAME` prints it")
+        })?;
+        let hash = Hash::new(hash).map_err(|error| invalid!("`basicauth.users`, user `{name}`: {error}"))?;
         users.insert(
             name.to_string(),
             User {
@@ -62,7 +63,7 @@ pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
         );
     }
     if users.is_empty() {
-        return Err("`basicauth.users` is missing".to_string());
+        return Err(invalid!("`basicauth.users` is missing"));
     }
     let realm = options.non_empty("realm").unwrap_or("traefik");
     Ok(Arc::new(BasicAuth {

@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 
 use crate::feed::{Host, Hosts};
 use crate::forwarded::FORWARDED_PROTO;
+use crate::label_problem::LabelError;
 use crate::request::{
     HeaderEdit, Reply, Request, RequestChanges, ResponseChanges, Subrequest, Subresponse, edited,
 };
@@ -49,8 +50,8 @@ pub trait Middleware: Debug + Send + Sync {
     }
 
     /// Resolves the names of other services in the middleware's labels. Returns `None` if the labels name no
-    /// service. The error is a message for users.
-    fn bind(&self, _scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
+    /// service.
+    fn bind(&self, _scope: &Scope<'_>) -> Option<Result<BoundMiddleware, LabelError>> {
         None
     }
 }
@@ -60,7 +61,7 @@ pub struct Scope<'a> {
     pub hosts: &'a Hosts,
     /// Resolves the `NAME` in `traefik.http.services.NAME` to the key that
     /// [`crate::table::Table::target`] expects.
-    pub target: &'a dyn Fn(&str) -> Result<String, String>,
+    pub target: &'a dyn Fn(&str) -> Result<String, LabelError>,
 }
 
 /// A middleware whose references to other services have been resolved.

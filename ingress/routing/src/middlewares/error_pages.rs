@@ -6,6 +6,7 @@ use std::sync::Arc;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::context::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::{Options, lookup_key};
 use crate::request::ErrorPage;
 
@@ -17,7 +18,7 @@ struct ErrorPages {
     query: String,
 }
 
-pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let query = options.text("query").unwrap_or_default();
     Ok(Arc::new(ErrorPages {
         statuses: options.parse_list("status", status_range)?,
@@ -26,11 +27,11 @@ pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     }))
 }
 
-fn status_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+fn status_range(text: &str) -> Result<RangeInclusive<u16>, LabelError> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
         (Ok(first), Ok(last)) => Ok(first..=last),
-        _ => Err(format!("`{text}` is not a status such as 404 or 500-599")),
+        _ => Err(invalid!("`{text}` is not a status such as 404 or 500-599")),
     }
 }
 
@@ -59,7 +60,7 @@ impl Middleware for ErrorPages {
         });
     }
 
-    fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
+    fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, LabelError>> {
         let bound = (scope.target)(&self.service).map(|key| BoundMiddleware {
             middleware: Arc::new(ErrorPages {
                 service: key.clone(),

@@ -11,6 +11,7 @@ use super::context::{BoundMiddleware, Flow, Middleware, RequestContext, Response
 use crate::feed::Host;
 use crate::forwarded::{self, FORWARDED_FOR};
 use crate::go_regex;
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::Options;
 use crate::request::{
     HeaderEdit, Reply, Subrequest, Subresponse, edited, header_name, header_value, list_values,
@@ -48,16 +49,16 @@ struct ForwardAuth {
     sign_in: Option<HeaderValue>,
 }
 
-pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let text = options.required("address")?;
     let address: Uri = text
         .parse()
-        .map_err(|_| format!("`{text}` is not an address such as http://auth:9091/verify"))?;
+        .map_err(|_| invalid!("`{text}` is not an address such as http://auth:9091/verify"))?;
     if !matches!(address.scheme_str(), Some("http" | "https")) || address.host().is_none() {
-        return Err(format!("`{text}` must begin with http:// or https://"));
+        return Err(invalid!("`{text}` must begin with http:// or https://"));
     }
     if options.flag("forwardbody")? {
-        return Err("`forwardauth.forwardbody` is not supported".to_string());
+        return Err(invalid!("`forwardauth.forwardbody` is not supported"));
     }
     let sign_in = options.non_empty("authsigninurl");
     let response_pattern = options.non_empty("authresponseheadersregex");
@@ -127,11 +128,11 @@ impl Middleware for ForwardAuth {
         Some((&self.address, self.host.as_ref()?))
     }
 
-    fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
+    fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, LabelError>> {
         let name = self.address.host()?.to_ascii_lowercase();
         let host = scope.hosts.get(&name);
         if let Some(host) = host.filter(|host| !host.error.is_empty()) {
-            return Some(Err(host.error.clone()));
+            return Some(Err(LabelError(host.error.clone())));
         }
         let is_unknown_name = host.is_none() && !name.contains(['.', ':']);
         Some(Ok(BoundMiddleware {

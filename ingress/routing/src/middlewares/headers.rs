@@ -10,6 +10,7 @@ use http::header::{self, HeaderName, ORIGIN};
 use http::{HeaderValue, StatusCode};
 
 use super::context::{Flow, Middleware, RequestContext, ResponseContext};
+use crate::label_problem::LabelError;
 use crate::labels::Options;
 use crate::request::{HeaderEdit, Reply, header_name, header_value};
 use cors::Cors;
@@ -63,7 +64,7 @@ const FLAG_OPTIONS: [(&str, Option<&str>, HeaderName, &str); 3] = [
     ),
 ];
 
-pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let is_development = options.flag("isdevelopment")?;
     let seconds = options
         .number::<u64>("stsseconds")?
@@ -99,7 +100,7 @@ pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     }))
 }
 
-fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
+fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, LabelError> {
     let mut edits = Vec::new();
     for (option, name) in VALUE_OPTIONS {
         if let Some(value) = options.non_empty(option) {
@@ -117,7 +118,7 @@ fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
     Ok(edits)
 }
 
-fn edits(options: &Options<'_>, option: &str) -> Result<Vec<HeaderEdit>, String> {
+fn edits(options: &Options<'_>, option: &str) -> Result<Vec<HeaderEdit>, LabelError> {
     let pairs = options.nested(option).into_iter();
     let edits = pairs.map(|(name, value)| {
         Ok(HeaderEdit::set_or_remove(

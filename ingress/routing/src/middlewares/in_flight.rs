@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::context::{Flow, Middleware, RequestContext};
 use super::request_source::Source;
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::Options;
 use crate::request::Reply;
 
@@ -30,11 +31,11 @@ struct Slot {
     counts: Arc<Counts>,
 }
 
-pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     Ok(Arc::new(InFlight {
         amount: options
             .number("amount")?
-            .ok_or("`inflightreq.amount` is missing")?,
+            .ok_or_else(|| invalid!("`inflightreq.amount` is missing"))?,
         source: Source::read(options)?.unwrap_or(Source::Host),
         keys: RandomState::new(),
         counts: Arc::default(),

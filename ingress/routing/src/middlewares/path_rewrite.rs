@@ -7,6 +7,7 @@ use http::{HeaderName, HeaderValue};
 use regex::Regex;
 
 use super::context::{Flow, Middleware, RequestContext};
+use crate::label_problem::LabelError;
 use crate::labels::Options;
 use crate::request::HeaderEdit;
 use crate::{go_regex, path};
@@ -32,24 +33,24 @@ struct ReplacePathRegex {
     replacement: String,
 }
 
-pub fn add_prefix(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn add_prefix(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     Ok(Arc::new(AddPrefix(options.required("prefix")?.to_string())))
 }
 
-pub fn strip_prefix(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn strip_prefix(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     Ok(Arc::new(StripPrefix(options.strings("prefixes"))))
 }
 
-pub fn strip_prefix_regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn strip_prefix_regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let regexes = options.parse_list("regex", |text| go_regex::compile(text, false))?;
     Ok(Arc::new(StripPrefixRegex(regexes)))
 }
 
-pub fn replace_path(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn replace_path(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     Ok(Arc::new(ReplacePath(options.required("path")?.to_string())))
 }
 
-pub fn replace_path_regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn replace_path_regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     Ok(Arc::new(ReplacePathRegex {
         regex: go_regex::compile(options.required("regex")?, false)?,
         replacement: options.text("replacement").unwrap_or_default().to_string(),

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::context::{Flow, Middleware, RequestContext};
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::Options;
 
 #[derive(Debug)]
@@ -22,7 +23,7 @@ enum ProxyOption {
 
 /// Builds the `compress` middleware. As in Traefik, `compress=false` turns compression off, whatever the
 /// other options say.
-pub fn compress(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn compress(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let is_off = options
         .bare_value()
         .is_some_and(|value| !value.eq_ignore_ascii_case("true"));
@@ -39,11 +40,11 @@ pub fn noop() -> Arc<dyn Middleware> {
     Arc::new(ProxyOption::Noop)
 }
 
-pub fn buffering(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn buffering(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     // 0 means no limit, as in Traefik.
     let limit = |name| {
         let limit = options.number(name)?;
-        Ok::<_, String>(limit.filter(|limit| *limit > 0))
+        Ok::<_, LabelError>(limit.filter(|limit| *limit > 0))
     };
     Ok(Arc::new(ProxyOption::Limit {
         request: limit("maxrequestbodybytes")?,
@@ -51,13 +52,13 @@ pub fn buffering(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
     }))
 }
 
-pub fn retry(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn retry(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     // Traefik's `attempts` includes the first attempt.
     let attempts = options
         .number::<u32>("attempts")?
         .filter(|attempts| *attempts > 0);
     Ok(Arc::new(ProxyOption::Retry(
-        attempts.ok_or("`retry.attempts` is missing")? - 1,
+        attempts.ok_or_else(|| invalid!("`retry.attempts` is missing"))? - 1,
     )))
 }
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::context::{Flow, Middleware, RequestContext, Uptime};
 use super::request_source::{IpStrategy, Source};
+use crate::label_problem::LabelError;
 use crate::labels::Options;
 use crate::request::Reply;
 
@@ -43,7 +44,7 @@ struct Bucket {
     updated_at: Uptime,
 }
 
-pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn build(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     let average = options.number::<u32>("average")?.unwrap_or_default();
     let period = options
         .duration("period")?

@@ -9,6 +9,7 @@ use regex::Regex;
 
 use super::context::{Flow, Middleware, RequestContext};
 use crate::go_regex;
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::Options;
 use crate::request::{Reply, split_port};
 
@@ -30,13 +31,13 @@ struct RedirectRegex {
     is_permanent: bool,
 }
 
-pub fn scheme(options: &Options<'_>, https_port: u16) -> Result<Arc<dyn Middleware>, String> {
+pub fn scheme(options: &Options<'_>, https_port: u16) -> Result<Arc<dyn Middleware>, LabelError> {
     let scheme = options.required("scheme")?.to_lowercase();
     let explicit_port = options.non_empty("port");
     let https = https_port.to_string();
     let port = explicit_port.unwrap_or(if scheme == "https" { &https } else { "" });
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(format!("`{port}` is not a port"));
+        return Err(invalid!("`{port}` is not a port"));
     }
     let is_default_port = matches!(
         (scheme.as_str(), port),
@@ -54,7 +55,7 @@ pub fn scheme(options: &Options<'_>, https_port: u16) -> Result<Arc<dyn Middlewa
     }))
 }
 
-pub fn regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, String> {
+pub fn regex(options: &Options<'_>) -> Result<Arc<dyn Middleware>, LabelError> {
     Ok(Arc::new(RedirectRegex {
         regex: go_regex::compile(options.required("regex")?, false)?,
         replacement: options.text("replacement").unwrap_or_default().to_string(),

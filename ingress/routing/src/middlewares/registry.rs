@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::context::{Middleware, Scope};
 use crate::feed::Hosts;
-use crate::label_problem::{Problem, Severity};
+use crate::label_problem::{LabelError, Problem, Severity};
 use crate::labels::{MiddlewareSpec, Options, lookup_key};
 use crate::settings::Settings;
 
@@ -47,9 +47,9 @@ pub struct Entry {
     pub spec: Arc<MiddlewareSpec>,
     /// The middleware as built from its labels, before any names in them are resolved. It is reused when the
     /// registry is rebuilt.
-    built: Result<Kind, String>,
+    built: Result<Kind, LabelError>,
     /// The middleware with the names in its labels resolved, or the reason why no router can use it.
-    pub kind: Result<Kind, String>,
+    pub kind: Result<Kind, LabelError>,
     /// Identifies the services that the middleware's references resolved to. See
     /// [`super::context::BoundMiddleware::resolved_to`].
     pub resolved_to: String,
@@ -69,7 +69,7 @@ impl Registry {
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,
-        target: &dyn Fn(&str, Owner<'_>) -> Result<String, String>,
+        target: &dyn Fn(&str, Owner<'_>) -> Result<String, LabelError>,
         previous: Option<&Registry>,
     ) -> (Registry, Vec<Problem>) {
         let mut registry = Registry::default();
@@ -147,7 +147,7 @@ impl Entry {
     }
 }
 
-fn build(spec: &MiddlewareSpec, settings: &Settings) -> Result<Kind, String> {
+fn build(spec: &MiddlewareSpec, settings: &Settings) -> Result<Kind, LabelError> {
     if let Some(reason) = &spec.refused {
         return Err(reason.clone());
     }

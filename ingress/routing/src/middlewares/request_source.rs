@@ -12,6 +12,7 @@ use ipnet::IpNet;
 
 use super::context::RequestContext;
 use crate::forwarded::forwarded_hops;
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::{Options, flag};
 use crate::request::header_name;
 use crate::rule::parse_network;
@@ -44,7 +45,7 @@ enum AddressSelector {
 
 impl Source {
     /// Parses `sourcecriterion.*`. Returns `None` if the middleware has no such option.
-    pub fn read(options: &Options<'_>) -> Result<Option<Source>, String> {
+    pub fn read(options: &Options<'_>) -> Result<Option<Source>, LabelError> {
         let header = options.non_empty("sourcecriterion.requestheadername");
         let by_host = options.flag("sourcecriterion.requesthost")?;
         let by_address = options.has("sourcecriterion.ipstrategy");
@@ -54,10 +55,9 @@ impl Source {
                 .map(|strategy| Some(Source::Address(strategy))),
             (false, Some(name), false) => Ok(Some(Source::Header(header_name(name)?))),
             (false, None, true) => Ok(Some(Source::Host)),
-            _ => Err(
+            _ => Err(invalid!(
                 "`sourcecriterion` can have only one of ipstrategy, requestheadername and requesthost"
-                    .to_string(),
-            ),
+            )),
         }
     }
 
@@ -76,7 +76,7 @@ impl Source {
 
 impl IpStrategy {
     /// Parses an IP strategy. `name` is the option's full name: `ipstrategy` or `sourcecriterion.ipstrategy`.
-    pub fn read(options: &Options<'_>, name: &str) -> Result<IpStrategy, String> {
+    pub fn read(options: &Options<'_>, name: &str) -> Result<IpStrategy, LabelError> {
         if options.text(name).is_some_and(|value| flag(value) == Ok(false)) {
             return Ok(IpStrategy::default());
         }
@@ -86,7 +86,7 @@ impl IpStrategy {
         let excluded = options.list(&format!("{name}.excludedips"));
         let ipv6_bits = options.number::<u8>(&format!("{name}.ipv6subnet"))?;
         if ipv6_bits.is_some_and(|bits| !(1..=128).contains(&bits)) {
-            return Err(format!("`{name}.ipv6subnet` must be between 1 and 128"));
+            return Err(invalid!("`{name}.ipv6subnet` must be between 1 and 128"));
         }
         let selector = match (depth, excluded.is_empty()) {
             (0, true) => AddressSelector::Peer,

@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use super::context::Middleware;
 use super::registry::{Kind, Owner, Registry};
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::lookup_key;
 
 /// Max middlewares per router, and max nesting depth of chains.
 const MAX_MIDDLEWARES: usize = 100;
 
-/// The result of a lookup: the positions of the middlewares in the registry, with all chains expanded, or an
-/// error message for users.
-type Resolved = Result<Vec<usize>, String>;
+/// The result of a lookup: the positions of the middlewares in the registry, with all chains expanded.
+type Resolved = Result<Vec<usize>, LabelError>;
 
 /// Finds middlewares and caches the results, because thousands of routers may name the same middleware.
 #[derive(Debug)]
@@ -74,15 +74,14 @@ impl<'a> Resolver<'a> {
     /// the router.
     ///
     /// # Errors
-    /// Returns a message for users if a middleware is missing, invalid or ambiguous. The router must then
-    /// reject all requests.
+    /// A middleware is missing, invalid or ambiguous. The router must then reject all requests.
     pub fn resolve(
         &mut self,
         names: &[String],
         owners: &[Owner<'a>],
-    ) -> Result<Vec<Arc<dyn Middleware>>, String> {
+    ) -> Result<Vec<Arc<dyn Middleware>>, LabelError> {
         let Some((first, others)) = owners.split_first() else {
-            return Err("no service defines it".to_string());
+            return Err(invalid!("no service defines it"));
         };
         let found = self.resolve_list(names, *first)?;
         for other in others {
@@ -90,7 +89,7 @@ impl<'a> Resolver<'a> {
             if !self.are_equivalent(&found, &theirs) {
                 let first = first.service;
                 let other = other.service;
-                return Err(format!(
+                return Err(invalid!(
                     "it is ambiguous: the services `{first}` and `{other}` both define it, and mean different middlewares"
                 ));
             }
@@ -139,7 +138,7 @@ impl<'a> Resolver<'a> {
             } else {
                 ""
             };
-            return Err(format!("there is no middleware `{reference}`{detail}"));
+            return Err(invalid!("there is no middleware `{reference}`{detail}"));
         };
         if let Some(found) = self.cache.get(&key) {
             return found.clone();
@@ -172,7 +171,7 @@ impl<'a> Resolver<'a> {
                 }
                 (one, two) => format!("the services `{one}` and `{two}` define it with different labels"),
             };
-            return Err(format!("its middleware `{reference}` is ambiguous: {reason}"));
+            return Err(invalid!("its middleware `{reference}` is ambiguous: {reason}"));
         }
         Ok(found)
     }
@@ -181,10 +180,10 @@ impl<'a> Resolver<'a> {
         let registry = self.registry;
         let entry = &registry.entries[position];
         match &entry.kind {
-            Err(error) => Err(format!("its middleware `{reference}` is wrong: {error}")),
+            Err(error) => Err(invalid!("its middleware `{reference}` is wrong: {error}")),
             Ok(Kind::Single(_)) => Ok(vec![position]),
             Ok(Kind::Chain(_)) if self.expanding.contains(&position) => {
-                Err(format!("its middleware `{reference}` contains itself"))
+                Err(invalid!("its middleware `{reference}` contains itself"))
             }
             Ok(Kind::Chain(_)) if self.expanding.len() >= MAX_MIDDLEWARES => Err(too_many()),
             Ok(Kind::Chain(references)) => {
@@ -205,6 +204,6 @@ impl<'a> Resolver<'a> {
     }
 }
 
-fn too_many() -> String {
-    format!("it has more than {MAX_MIDDLEWARES} middlewares")
+fn too_many() -> LabelError {
+    invalid!("it has more than {MAX_MIDDLEWARES} middlewares")
 }

@@ -312,7 +312,7 @@ fn reports_invalid_middlewares() {
         ),
     ];
     for (lines, expected) in cases {
-        let error = chain(&["a"], lines, &[]).unwrap_err();
+        let error = chain(&["a"], lines, &[]).unwrap_err().to_string();
         assert_eq!(error, format!("its middleware `a` is wrong: {expected}"));
     }
 }
@@ -333,11 +333,11 @@ fn chains_expand_in_order() {
     );
     assert_eq!(changes.path_and_query.unwrap(), "/b/d/b/x");
     assert_eq!(
-        chain(&["e"], &lines, &[]).unwrap_err(),
+        chain(&["e"], &lines, &[]).unwrap_err().to_string(),
         "its middleware `E` contains itself"
     );
     assert_eq!(
-        chain(&["b", "x@file"], &lines, &[]).unwrap_err(),
+        chain(&["b", "x@file"], &lines, &[]).unwrap_err().to_string(),
         "there is no middleware `x@file`"
     );
     let many = (0..60)
@@ -346,7 +346,7 @@ fn chains_expand_in_order() {
     let mut many: Vec<&str> = many.iter().map(String::as_str).collect();
     many.push("m60.compress=true");
     assert_eq!(
-        chain(&["m0"], &many, &[]).unwrap_err(),
+        chain(&["m0"], &many, &[]).unwrap_err().to_string(),
         "it has more than 100 middlewares"
     );
 }

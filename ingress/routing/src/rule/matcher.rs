@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use regex::Regex;
 
 use super::syntax::Call;
+use crate::label_problem::{LabelError, invalid};
 use crate::path::RequestPath;
 use crate::request::{Request, header_name};
 use crate::{go_regex, path};
@@ -80,22 +81,19 @@ pub struct RulePath {
 
 impl Matcher {
     /// Compiles a matcher.
-    ///
-    /// # Errors
-    /// Returns a message for users if the matcher's values are invalid.
-    pub fn new(call: &Call) -> Result<Matcher, String> {
+    pub fn new(call: &Call) -> Result<Matcher, LabelError> {
         let values: Vec<&str> = call.values.iter().map(String::as_str).collect();
         if values.contains(&"") {
-            return Err(format!("`{call}` has an empty value"));
+            return Err(invalid!("`{call}` has an empty value"));
         }
         match (call.name, &values[..]) {
             ("Host", [name]) => host(name),
             ("HostRegexp", [text]) if text.is_ascii() => {
                 go_regex::compile(text, false).map(Matcher::HostRegexp)
             }
-            ("HostRegexp", [_]) => Err(format!("`{call}` needs names as browsers send them: xn--...")),
+            ("HostRegexp", [_]) => Err(invalid!("`{call}` needs names as browsers send them: xn--...")),
             ("Path" | "PathPrefix", [text]) if !text.starts_with('/') => {
-                Err(format!("`{call}` needs a path that begins with /"))
+                Err(invalid!("`{call}` needs a path that begins with /"))
             }
             ("Path", [text]) => Ok(Matcher::Path(RulePath::new(text))),
             ("PathPrefix", [text]) => Ok(Matcher::PathPrefix(RulePath::new(text))),
@@ -107,7 +105,7 @@ impl Matcher {
                 let method = text.to_ascii_uppercase().parse();
                 method
                     .map(Matcher::Method)
-                    .map_err(|_| format!("`{text}` is not a method"))
+                    .map_err(|_| invalid!("`{text}` is not a method"))
             }
             ("Header", [name, value]) => Ok(Matcher::Header(header_name(name)?, value.to_string())),
             ("HeaderRegexp", [name, text]) => Ok(Matcher::HeaderRegexp(
@@ -121,9 +119,9 @@ impl Matcher {
                 go_regex::compile(text, false)?,
             )),
             ("ClientIP", [text]) => parse_network(text).map(Matcher::ClientIp),
-            ("Header" | "HeaderRegexp", _) => Err(format!("`{call}` needs a name and a value")),
-            ("Query" | "QueryRegexp", _) => Err(format!("`{call}` needs a key, and a value if you like")),
-            _ => Err(format!("`{call}` needs one value")),
+            ("Header" | "HeaderRegexp", _) => Err(invalid!("`{call}` needs a name and a value")),
+            ("Query" | "QueryRegexp", _) => Err(invalid!("`{call}` needs a key, and a value if you like")),
+            _ => Err(invalid!("`{call}` needs one value")),
         }
     }
 
@@ -187,7 +185,7 @@ impl RulePath {
     }
 }
 
-fn host(text: &str) -> Result<Matcher, String> {
+fn host(text: &str) -> Result<Matcher, LabelError> {
     let name = text.to_ascii_lowercase();
     let name = name.strip_suffix('.').unwrap_or(&name);
     if name == "*" {
@@ -197,15 +195,15 @@ fn host(text: &str) -> Result<Matcher, String> {
         return Ok(Matcher::Host(address.to_string()));
     }
     if !name.is_ascii() {
-        return Err(format!("`{text}` must be written as browsers send it: xn--..."));
+        return Err(invalid!("`{text}` must be written as browsers send it: xn--..."));
     }
     if name.contains([':', '/']) {
-        return Err(format!("`{text}` must be a name without http://, port and path"));
+        return Err(invalid!("`{text}` must be a name without http://, port and path"));
     }
     match name.strip_prefix("*.") {
         Some(parent) if !parent.contains('*') => Ok(Matcher::HostWildcard(parent.to_string())),
         None if !name.contains('*') => Ok(Matcher::Host(name.to_string())),
-        _ => Err(format!(
+        _ => Err(invalid!(
             "`{text}`: `*` can replace only the entire first label of a name, as in *.example.com"
         )),
     }
@@ -215,11 +213,11 @@ fn host(text: &str) -> Result<Matcher, String> {
 ///
 /// # Errors
 /// The text has neither form.
-pub fn parse_network(text: &str) -> Result<IpNet, String> {
+pub fn parse_network(text: &str) -> Result<IpNet, LabelError> {
     let address = text.parse::<IpAddr>().map(IpNet::from);
     address
         .or_else(|_| text.parse())
-        .map_err(|_| format!("`{text}` is neither an address nor a network such as 10.0.0.0/8"))
+        .map_err(|_| invalid!("`{text}` is neither an address nor a network such as 10.0.0.0/8"))
 }
 
 /// The values of a key in the query. As in Traefik, `;` also separates pairs.

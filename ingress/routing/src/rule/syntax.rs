@@ -4,6 +4,8 @@
 
 use std::fmt::{self, Display, Formatter, Write};
 
+use crate::label_problem::{LabelError, invalid};
+
 /// Max nesting depth of parentheses and `!`, so that no label exhausts the stack.
 const MAX_DEPTH: usize = 50;
 
@@ -40,11 +42,8 @@ pub struct Call {
     pub values: Vec<String>,
 }
 
-/// Parses a rule.
-///
-/// # Errors
-/// Returns a message for users that says what is wrong and where.
-pub fn parse(text: &str) -> Result<Expression, String> {
+/// Parses a rule. An error says what is wrong and where.
+pub fn parse(text: &str) -> Result<Expression, LabelError> {
     let mut parser = Parser {
         text,
         at: 0,
@@ -75,20 +74,20 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn or(&mut self) -> Result<Expression, String> {
+    fn or(&mut self) -> Result<Expression, LabelError> {
         self.list("||", Parser::and, Expression::Or)
     }
 
-    fn and(&mut self) -> Result<Expression, String> {
+    fn and(&mut self) -> Result<Expression, LabelError> {
         self.list("&&", Parser::unary, Expression::And)
     }
 
     fn list(
         &mut self,
         operator: &str,
-        part: fn(&mut Self) -> Result<Expression, String>,
+        part: fn(&mut Self) -> Result<Expression, LabelError>,
         combine: fn(Vec<Expression>) -> Expression,
-    ) -> Result<Expression, String> {
+    ) -> Result<Expression, LabelError> {
         let mut parts = vec![part(self)?];
         while self.take(operator) {
             parts.push(part(self)?);
@@ -96,7 +95,7 @@ impl<'a> Parser<'a> {
         Ok(join(parts, combine))
     }
 
-    fn unary(&mut self) -> Result<Expression, String> {
+    fn unary(&mut self) -> Result<Expression, LabelError> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             return Err(self.error("the parentheses are nested too deep"));
@@ -116,7 +115,7 @@ impl<'a> Parser<'a> {
         Ok(expression)
     }
 
-    fn call(&mut self) -> Result<Call, String> {
+    fn call(&mut self) -> Result<Call, LabelError> {
         let name: String = self
             .rest()
             .chars()
@@ -155,7 +154,7 @@ impl<'a> Parser<'a> {
         Ok(Call { name, values })
     }
 
-    fn value(&mut self, name: &str) -> Result<String, String> {
+    fn value(&mut self, name: &str) -> Result<String, LabelError> {
         match self.peek() {
             Some('`') => {
                 let inside = &self.rest()[1..];
@@ -172,7 +171,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads a string in double quotes.
-    fn escaped(&mut self) -> Result<String, String> {
+    fn escaped(&mut self) -> Result<String, LabelError> {
         let mut value = String::new();
         let start = self.at;
         self.at += 1;
@@ -188,7 +187,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads an escape sequence (Go's specification, "Rune literals").
-    fn escape(&mut self) -> Result<char, String> {
+    fn escape(&mut self) -> Result<char, LabelError> {
         let start = self.at - 1;
         let character = self.next();
         let length = match character {
@@ -241,9 +240,9 @@ impl<'a> Parser<'a> {
         matches
     }
 
-    fn error(&self, text: &str) -> String {
+    fn error(&self, text: &str) -> LabelError {
         let column = self.text[..self.at].chars().count() + 1;
-        format!("character {column} of the rule: {text}")
+        invalid!("character {column} of the rule: {text}")
     }
 }
 
@@ -393,10 +392,10 @@ mod tests {
             ),
         ];
         for (text, expected) in cases {
-            assert_eq!(parse(text), Err(expected.to_string()), "{text}");
+            assert_eq!(parse(text), Err(invalid!("{expected}")), "{text}");
         }
         let deep = "(".repeat(100_000);
-        assert!(parse(&deep).unwrap_err().ends_with("nested too deep"));
+        assert!(parse(&deep).unwrap_err().to_string().ends_with("nested too deep"));
     }
 
     #[test]

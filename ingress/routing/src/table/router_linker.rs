@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::router::{Router, Target};
 use super::shared_definitions::{MergedTarget, RouterDefinition, Targets};
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::{Scheme, ServiceRef};
 use crate::middleware_chain::Chain;
 use crate::middlewares::registry::Owner;
@@ -61,7 +62,7 @@ impl<'a> Linker<'a> {
         if let Err(error) = &spec.rule
             && !guards
         {
-            return (None, State::NotServed(error.clone()));
+            return (None, State::NotServed(error.to_string()));
         }
         let middlewares = match &spec.estimate {
             Some(estimate) if guards => Err(estimate.error.clone()),
@@ -73,12 +74,12 @@ impl<'a> Linker<'a> {
             .is_ok_and(|all| all.iter().any(|middleware| middleware.redirects()));
         let (target, fault) = match self.target(&spec.service, owners) {
             Ok(merged) => (Some(merged.target), merged.error),
-            Err(fault) => (None, Some(fault)),
+            Err(fault) => (None, Some(fault.to_string())),
         };
         let is_dropped = conflict.is_some() || target.is_none();
         let fault = conflict.clone().or_else(|| fault.filter(|_| !redirects));
         let closed = match (&middlewares, fault) {
-            (Err(error), _) => Some(error.clone()),
+            (Err(error), _) => Some(error.to_string()),
             (_, Some(fault)) if is_dropped && !guards => return (None, State::NotServed(fault)),
             (_, fault) => fault,
         };
@@ -96,13 +97,12 @@ impl<'a> Linker<'a> {
         (Some(router), closed.map_or(State::Serves, State::Closed))
     }
 
-    fn target(&self, service_ref: &ServiceRef, owners: &[Owner<'_>]) -> Result<MergedTarget, String> {
+    fn target(&self, service_ref: &ServiceRef, owners: &[Owner<'_>]) -> Result<MergedTarget, LabelError> {
         match service_ref {
-            ServiceRef::Ambiguous => Err(
+            ServiceRef::Ambiguous => Err(invalid!(
                 "its service has several ports: write which one is meant into the label `service`"
-                    .to_string(),
-            ),
-            ServiceRef::Named(name) if name.to_lowercase().ends_with("@internal") => Err(format!(
+            )),
+            ServiceRef::Named(name) if name.to_lowercase().ends_with("@internal") => Err(invalid!(
                 "`{name}` is a part of Traefik, and not needed with this gateway"
             )),
             ServiceRef::Named(name) => self.targets.for_router(name, owners),

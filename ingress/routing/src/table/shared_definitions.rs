@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::router::Target;
 use crate::feed::{Backend, ExposedService};
+use crate::label_problem::{LabelError, invalid};
 use crate::labels::{ParsedLabels, RouterSpec, TargetSpec, lookup_key};
 use crate::middlewares::registry::{Definition, Owner};
 
@@ -104,19 +105,19 @@ impl<'a> Targets<'a> {
 
     /// Looks up a target by name, first in the owner's stack. Falls back to another stack only if exactly one
     /// stack defines the name.
-    fn find(&self, name: &str, owner: Owner<'_>) -> Result<&Group<'a>, String> {
-        let missing = || format!("there is no service `{name}`");
+    fn find(&self, name: &str, owner: Owner<'_>) -> Result<&Group<'a>, LabelError> {
+        let missing = || invalid!("there is no service `{name}`");
         let stacks = self.0.get(&lookup_key(name)).ok_or_else(missing)?;
         match stacks.get(owner.stack) {
             Some(own) => Ok(own),
-            None if owner.bound_load_balancers.contains(&name.to_lowercase()) => Err(format!(
+            None if owner.bound_load_balancers.contains(&name.to_lowercase()) => Err(invalid!(
                 "the service `{name}` was defined in the same stack, and is gone"
             )),
             None if stacks.len() == 1 => stacks.values().next().ok_or_else(missing),
             None => {
                 let services =
                     summarize_names(stacks.values().map(|group| group.merged.target.service.as_str()));
-                Err(format!(
+                Err(invalid!(
                     "the name `{name}` is ambiguous: the services {services} of other stacks define it"
                 ))
             }
@@ -127,7 +128,7 @@ impl<'a> Targets<'a> {
     ///
     /// # Errors
     /// The name is unknown or ambiguous.
-    pub fn key(&self, name: &str, owner: Owner<'_>) -> Result<String, String> {
+    pub fn key(&self, name: &str, owner: Owner<'_>) -> Result<String, LabelError> {
         self.find(name, owner).map(|group| group.key.clone())
     }
 
@@ -135,7 +136,7 @@ impl<'a> Targets<'a> {
     ///
     /// # Errors
     /// The name is unknown or ambiguous.
-    pub fn for_router(&self, name: &str, owners: &[Owner<'_>]) -> Result<MergedTarget, String> {
+    pub fn for_router(&self, name: &str, owners: &[Owner<'_>]) -> Result<MergedTarget, LabelError> {
         let mut groups = BTreeMap::new();
         for owner in owners {
             let group = self.find(name, *owner)?;
@@ -194,7 +195,8 @@ fn merge(group: &[(RoutedService<'_>, &TargetSpec)]) -> MergedTarget {
         .map(|(routed, _)| &routed.service.error)
         .find(|error| !error.is_empty());
     let unreachable = unreachable.filter(|_| backends.is_empty()).cloned();
-    let error = conflict.or_else(|| spec.port.clone().err()).or(unreachable);
+    let no_port = spec.port.as_ref().err().map(LabelError::to_string);
+    let error = conflict.or(no_port).or(unreachable);
     if error.is_some() {
         backends.clear();
     }

@@ -316,7 +316,7 @@ fn check_users(key: &str, value: &str) -> anyhow::Result<()> {
     if key.eq_ignore_ascii_case(USERS) {
         let fields = BTreeMap::from([(USERS.to_string(), value.to_string())]);
         let (settings, _) = Settings::read(&BTreeMap::new());
-        middlewares::build(&fields, &settings).map_err(anyhow::Error::msg)?;
+        middlewares::build(&fields, &settings)?;
     }
     Ok(())
 }

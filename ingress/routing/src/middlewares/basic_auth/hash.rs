@@ -7,6 +7,8 @@ use md5::Md5;
 use sha1::{Digest, Sha1};
 use subtle::ConstantTimeEq;
 
+use crate::label_problem::{LabelError, invalid};
+
 /// The highest bcrypt cost. Each step doubles the time of a check, and 14 takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;
 
@@ -22,10 +24,7 @@ pub enum Hash {
 
 impl Hash {
     /// Parses a password hash.
-    ///
-    /// # Errors
-    /// Returns a message for users if the hash is invalid.
-    pub fn new(text: &str) -> Result<Hash, String> {
+    pub fn new(text: &str) -> Result<Hash, LabelError> {
         if let Some(encoded) = text.strip_prefix("{SHA}") {
             let hash = STANDARD
                 .decode(encoded)
@@ -33,7 +32,7 @@ impl Hash {
                 .and_then(|hash| hash.try_into().ok());
             return hash
                 .map(Hash::Sha1)
-                .ok_or_else(|| "what follows {SHA} is not a SHA-1 hash in base64".to_string());
+                .ok_or_else(|| invalid!("what follows {{SHA}} is not a SHA-1 hash in base64"));
         }
         for magic in ["$apr1$", "$1$"] {
             if let Some((salt, hash)) = text.strip_prefix(magic).and_then(|rest| rest.split_once('$')) {
@@ -41,25 +40,26 @@ impl Hash {
                 return if hash.len() == 22 {
                     Ok(Hash::Md5 { magic, salt, hash })
                 } else {
-                    Err(format!("what follows {magic} is cut off"))
+                    Err(invalid!("what follows {magic} is cut off"))
                 };
             }
         }
         if text.starts_with("$2") {
-            let parts: bcrypt::HashParts = text
-                .parse()
-                .map_err(|_| "its bcrypt hash is invalid".to_string())?;
+            let parts: bcrypt::HashParts =
+                text.parse().map_err(|_| invalid!("its bcrypt hash is invalid"))?;
             let cost = parts.get_cost();
             if !(4..=MAX_BCRYPT_COST).contains(&cost) {
-                return Err(format!(
+                return Err(invalid!(
                     "its bcrypt hash has the cost {cost}; at most {MAX_BCRYPT_COST} is allowed"
                 ));
             }
             return Ok(Hash::Bcrypt(text.to_string()));
         }
         Err(match text.starts_with("$$") {
-            true => "is not a password hash: `$$` for `$` is right only in Compose files".to_string(),
-            false => "is not a password hash as `htpasswd` writes it. In a Compose file, each `$` must be written `$$`".to_string(),
+            true => invalid!("is not a password hash: `$$` for `$` is right only in Compose files"),
+            false => invalid!(
+                "is not a password hash as `htpasswd` writes it. In a Compose file, each `$` must be written `$$`"
+            ),
         })
     }
 
@@ -176,6 +176,7 @@ mod tests {
             Hash::new("$$apr1$$8sFt66rZ$$2.6I0Ws1e4mgf0uOL2qor0")
                 .err()
                 .unwrap()
+                .to_string()
                 .contains("Compose")
         );
     }

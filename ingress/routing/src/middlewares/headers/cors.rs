@@ -7,6 +7,7 @@ use regex::Regex;
 
 use super::super::context::{RequestContext, ResponseContext};
 use crate::go_regex;
+use crate::label_problem::LabelError;
 use crate::labels::Options;
 use crate::request::{HeaderEdit, Reply, edited, header_value};
 
@@ -24,7 +25,7 @@ pub struct Cors {
 
 impl Cors {
     /// Parses the CORS options. Returns `None` if the middleware has none.
-    pub fn read(options: &Options<'_>) -> Result<Option<Cors>, String> {
+    pub fn read(options: &Options<'_>) -> Result<Option<Cors>, LabelError> {
         let exposed = options.strings("accesscontrolexposeheaders");
         let cors = Cors {
             origins: options.strings("accesscontrolalloworiginlist"),
