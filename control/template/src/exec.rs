@@ -215,7 +215,7 @@ impl Executor<'_> {
         }
         arguments.extend(piped);
         let value = call(name, arguments, self.functions);
-        let value = value.map_err(|reason| self.fail(source.start, &source, reason))?;
+        let value = value.map_err(|error| self.fail(source.start, &source, error.0))?;
         self.fields(first, &value)
     }
 
@@ -233,7 +233,7 @@ impl Executor<'_> {
             }
             Term::Function(name) => {
                 let value = call(name, Vec::new(), self.functions);
-                value.map_err(|reason| self.fail(operand.at, &operand.source, reason))?
+                value.map_err(|error| self.fail(operand.at, &operand.source, error.0))?
             }
             Term::Text(_) if str::from_utf8(&self.template[operand.source.clone()]).is_err() => {
                 return Err(self.fail(operand.at, &operand.source, "the quoted string is not UTF-8"));

@@ -7,14 +7,14 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use super::printf::printf;
-use super::value::{MAX_OUTPUT, Value};
+use super::value::{CallError, MAX_OUTPUT, Value};
 
 /// The extra functions for templates in secrets and configs (swarmkit template/context.go `PayloadContext`).
 pub trait SecretFunctions {
     /// Returns the data of the secret that the task mounts at `target`.
-    fn secret(&self, target: &str) -> Result<Vec<u8>, String>;
+    fn secret(&self, target: &str) -> Result<Vec<u8>, CallError>;
     /// Returns the data of the config that the task mounts at `target`.
-    fn config(&self, target: &str) -> Result<Vec<u8>, String>;
+    fn config(&self, target: &str) -> Result<Vec<u8>, CallError>;
     /// Returns the value of an environment variable as written in the service's spec, or an empty string if
     /// the variable is not set.
     fn env(&self, name: &str) -> String;
@@ -31,18 +31,16 @@ pub fn is_known(name: &str, is_secret_or_config: bool) -> bool {
 }
 
 /// Calls the template function `name`.
-///
-/// # Errors
-/// The call failed. The error text is the same as in Go.
 pub fn call(
     name: &str,
     arguments: Vec<Value>,
     functions: Option<&dyn SecretFunctions>,
-) -> Result<Value, String> {
-    let call_error = |reason: String| format!("error calling {name}: {reason}");
+) -> Result<Value, CallError> {
+    let call_error = |error: CallError| CallError(format!("error calling {name}: {error}"));
     let value = match (name, functions) {
         ("and" | "or" | "not" | "len", _) if arguments.is_empty() => {
-            return Err(format!("wrong number of args for {name}: want at least 1 got 0"));
+            let text = format!("wrong number of args for {name}: want at least 1 got 0");
+            return Err(CallError(text));
         }
         // The caller has already short-circuited the evaluation, so the last argument is the result.
         ("and" | "or", _) => return Ok(arguments.into_iter().next_back().unwrap_or(Value::Bool(false))),
@@ -60,9 +58,9 @@ pub fn call(
             let texts = string_args(name, &arguments)?;
             let (separator, texts) = texts
                 .split_first()
-                .ok_or_else(|| call_error("no separator".into()))?;
+                .ok_or_else(|| call_error(CallError("no separator".into())))?;
             if separator.len().saturating_mul(texts.len()) > MAX_OUTPUT {
-                return Err(call_error("the text is too large".into()));
+                return Err(call_error(CallError("the text is too large".into())));
             }
             Value::Text(texts.join(*separator))
         }
@@ -70,7 +68,8 @@ pub fn call(
             let texts = string_args(name, &arguments)?;
             let [text] = texts.as_slice() else {
                 let count = texts.len();
-                return Err(format!("wrong number of args for {name}: want 1 got {count}"));
+                let text = format!("wrong number of args for {name}: want 1 got {count}");
+                return Err(CallError(text));
             };
             let text = &String::from_utf8_lossy(text);
             Value::Text(match name {
@@ -88,13 +87,13 @@ fn print_each(values: &[Value]) -> Vec<Vec<u8>> {
     values.iter().map(Value::print).collect()
 }
 
-fn string_args<'a>(name: &str, values: &'a [Value]) -> Result<Vec<&'a [u8]>, String> {
+fn string_args<'a>(name: &str, values: &'a [Value]) -> Result<Vec<&'a [u8]>, CallError> {
     let text = |value: &'a Value| match value {
         Value::Text(text) => Ok(text.as_slice()),
-        other => Err(format!(
+        other => Err(CallError(format!(
             "wrong type for value; expected string; got {} in call of {name}",
             other.type_name()
-        )),
+        ))),
     };
     values.iter().map(text).collect()
 }
@@ -112,17 +111,17 @@ fn print(values: &[Value]) -> Vec<u8> {
     out
 }
 
-fn length(value: &Value) -> Result<i64, String> {
+fn length(value: &Value) -> Result<i64, CallError> {
     match value {
         Value::Text(text) => Ok(text.len() as i64),
         Value::Map(map) => Ok(map.len() as i64),
-        other => Err(format!("len of type {}", other.type_name())),
+        other => Err(CallError(format!("len of type {}", other.type_name()))),
     }
 }
 
 /// Implements `index`. A missing key gives an empty string here, whereas field syntax (`.Name`) gives an
 /// error.
-fn index(arguments: &[Value]) -> Result<Value, String> {
+fn index(arguments: &[Value]) -> Result<Value, CallError> {
     match arguments {
         [value] => Ok(value.clone()),
         [Value::Map(map), Value::Text(key)] => {
@@ -131,49 +130,50 @@ fn index(arguments: &[Value]) -> Result<Value, String> {
         }
         [Value::Text(text), Value::Number(at)] => {
             let byte = usize::try_from(*at).ok().and_then(|at| text.get(at));
-            let byte = byte.ok_or_else(|| format!("index out of range: {at}"))?;
+            let byte = byte.ok_or_else(|| CallError(format!("index out of range: {at}")))?;
             Ok(Value::Number(i64::from(*byte)))
         }
-        [] => Err("index of untyped nil".to_string()),
-        [value, ..] => Err(format!("can't index item of type {}", value.type_name())),
+        [] => Err(CallError("index of untyped nil".into())),
+        [value, ..] => Err(CallError(format!(
+            "can't index item of type {}",
+            value.type_name()
+        ))),
     }
 }
 
-fn slice(arguments: &[Value]) -> Result<Value, String> {
+fn slice(arguments: &[Value]) -> Result<Value, CallError> {
     let Some((Value::Text(text), rest)) = arguments.split_first() else {
-        return Err("can't slice item that is not a string".to_string());
+        return Err(CallError("can't slice item that is not a string".into()));
     };
     let mut range = [0, text.len()];
     if rest.len() > range.len() {
-        return Err("cannot 3-index slice a string".to_string());
+        return Err(CallError("cannot 3-index slice a string".into()));
     }
     for (bound, value) in range.iter_mut().zip(rest) {
         let Value::Number(number) = value else {
-            return Err(format!(
-                "cannot index slice/array with type {}",
-                value.type_name()
-            ));
+            let kind = value.type_name();
+            return Err(CallError(format!("cannot index slice/array with type {kind}")));
         };
-        *bound = usize::try_from(*number).map_err(|_| format!("index out of range: {number}"))?;
+        *bound = usize::try_from(*number).map_err(|_| CallError(format!("index out of range: {number}")))?;
     }
     let [from, to] = range;
     let substring = text.get(from..to);
-    let substring = substring.ok_or_else(|| format!("index out of range: {from}:{to}"))?;
+    let substring = substring.ok_or_else(|| CallError(format!("index out of range: {from}:{to}")))?;
     Ok(Value::Text(substring.to_vec()))
 }
 
 /// Implements the comparison functions. With more than two arguments, `eq` is true if the first argument
 /// equals any of the others.
-fn compare(name: &str, arguments: &[Value]) -> Result<bool, String> {
+fn compare(name: &str, arguments: &[Value]) -> Result<bool, CallError> {
     use std::cmp::Ordering;
     let Some((first, others)) = arguments.split_first().filter(|(_, others)| !others.is_empty()) else {
-        return Err("missing argument for comparison".to_string());
+        return Err(CallError("missing argument for comparison".into()));
     };
     let order = |other: &Value| match (first, other) {
         (Value::Text(a), Value::Text(b)) => Ok(a.cmp(b)),
         (Value::Number(a), Value::Number(b)) => Ok(a.cmp(b)),
         (Value::Bool(a), Value::Bool(b)) => Ok(a.cmp(b)),
-        _ => Err("incompatible types for comparison".to_string()),
+        _ => Err(CallError("incompatible types for comparison".into())),
     };
     if name == "eq" {
         for other in others {

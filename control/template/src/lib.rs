@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 
 pub use functions::SecretFunctions;
 pub use lex::TemplateError;
+pub use value::CallError;
 use value::Value;
 
 /// The values that a template can use (swarmkit template/context.go `Context`).

@@ -3,11 +3,11 @@
 
 use std::iter::Peekable;
 
-use super::value::{MAX_OUTPUT, Value};
+use super::value::{CallError, MAX_OUTPUT, Value};
 
-pub fn printf(arguments: &[Value]) -> Result<Vec<u8>, String> {
+pub fn printf(arguments: &[Value]) -> Result<Vec<u8>, CallError> {
     let Some((Value::Text(format), values)) = arguments.split_first() else {
-        return Err("the first argument is not a format string".to_string());
+        return Err(CallError("the first argument is not a format string".into()));
     };
     let mut values = values.iter();
     let mut out = Vec::new();
@@ -25,7 +25,7 @@ pub fn printf(arguments: &[Value]) -> Result<Vec<u8>, String> {
         let has_precision = characters.next_if(|c| c[0] == b'.').is_some();
         let precision = has_precision.then(|| number(&mut characters));
         if width > MAX_OUTPUT || out.len() > MAX_OUTPUT {
-            return Err("the text is too large".to_string());
+            return Err(CallError("the text is too large".into()));
         }
         match characters.next() {
             None => out.extend_from_slice(b"%!(NOVERB)"),

@@ -8,16 +8,16 @@ use super::*;
 struct Data;
 
 impl SecretFunctions for Data {
-    fn secret(&self, target: &str) -> Result<Vec<u8>, String> {
+    fn secret(&self, target: &str) -> Result<Vec<u8>, CallError> {
         match target {
             "password" => Ok(b"hunter2".to_vec()),
             "key" => Ok(b"\xff<\xc3".to_vec()),
-            _ => Err(format!("secret target {target} not found")),
+            _ => Err(CallError(format!("secret target {target} not found"))),
         }
     }
 
-    fn config(&self, target: &str) -> Result<Vec<u8>, String> {
-        Err(format!("config target {target} not found"))
+    fn config(&self, target: &str) -> Result<Vec<u8>, CallError> {
+        Err(CallError(format!("config target {target} not found")))
     }
 
     fn env(&self, name: &str) -> String {

@@ -5,6 +5,11 @@ use std::collections::BTreeMap;
 /// The maximum number of bytes that an expansion or a function may produce.
 pub const MAX_OUTPUT: usize = 4 << 20;
 
+/// Why a function call failed. The text is the same as in Go.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CallError(pub String);
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// A Go string, which may hold any bytes.

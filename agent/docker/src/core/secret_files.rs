@@ -8,7 +8,7 @@ use skep_model::{
     ContainerSpec, FileTarget, SecretOrConfigId, SecretOrConfigKind, TaskAssignment, secret_or_config_key,
 };
 use skep_template::spec::{ExpandError, expand_spec};
-use skep_template::{SecretFunctions, TemplateError, TemplateValues, expand_bytes};
+use skep_template::{CallError, SecretFunctions, TemplateError, TemplateValues, expand_bytes};
 
 /// Directory for secrets whose target is not an absolute path.
 const SECRETS_DIR: &str = "/run/secrets";
@@ -136,29 +136,29 @@ struct TemplateFunctions<'a> {
 }
 
 impl TemplateFunctions<'_> {
-    fn data(&self, kind: SecretOrConfigKind, target: &str) -> Result<Vec<u8>, String> {
+    fn data(&self, kind: SecretOrConfigKind, target: &str) -> Result<Vec<u8>, CallError> {
         let task_refs = self.spec.references().filter(|(k, _)| *k == kind);
         let reference = task_refs
             .map(|(_, reference)| reference)
             .find(|r| r.file.as_ref().is_some_and(|f| f.name == target));
-        let kind_name = kind.as_str();
-        let reference = reference.ok_or_else(|| format!("{kind_name} target {target} not found"))?;
+        let not_found = |what: String| CallError(format!("{} {what} not found", kind.as_str()));
+        let reference = reference.ok_or_else(|| not_found(format!("target {target}")))?;
         let assignment = self
             .desired
             .assignments
             .secrets_and_configs
             .get(&secret_or_config_key(kind, &reference.content_id()));
-        let assignment = assignment.ok_or_else(|| format!("{kind_name} {} not found", reference.id))?;
+        let assignment = assignment.ok_or_else(|| not_found(reference.id.to_string()))?;
         Ok(assignment.data.to_vec())
     }
 }
 
 impl SecretFunctions for TemplateFunctions<'_> {
-    fn secret(&self, target: &str) -> Result<Vec<u8>, String> {
+    fn secret(&self, target: &str) -> Result<Vec<u8>, CallError> {
         self.data(SecretOrConfigKind::Secret, target)
     }
 
-    fn config(&self, target: &str) -> Result<Vec<u8>, String> {
+    fn config(&self, target: &str) -> Result<Vec<u8>, CallError> {
         self.data(SecretOrConfigKind::Config, target)
     }
 
