@@ -77,10 +77,7 @@ impl State {
     pub fn new(feed: &Feed, previous: &State) -> (State, Vec<String>) {
         let now = Timestamp::now().as_second();
         let (certificates, mut problems) = Certificates::new(feed, now, &previous.certificates);
-        let logs_access = logs_access(&feed.settings).unwrap_or_else(|problem| {
-            problems.push(problem);
-            false
-        });
+        let logs_access = logs_access(&feed.settings, &mut problems);
         let challenges = feed.challenges.iter();
         let challenges =
             challenges.map(|challenge| (challenge.token.clone(), challenge.authorization.clone()));
@@ -95,12 +92,12 @@ impl State {
     }
 }
 
-fn logs_access(settings: &Labels) -> Result<bool, String> {
+fn logs_access(settings: &Labels, problems: &mut Vec<String>) -> bool {
     let mut settings = settings.iter();
     let found = settings.find(|(name, _)| name.eq_ignore_ascii_case("skep.gateway.access-log"));
-    match found.map_or("", |(_, value)| value.trim()) {
-        "json" => Ok(true),
-        "" | "off" => Ok(false),
-        other => Err(format!("skep.gateway.access-log: `{other}` must be json or off")),
+    let value = found.map_or("", |(_, value)| value.trim());
+    if !matches!(value, "" | "off" | "json") {
+        problems.push(format!("skep.gateway.access-log: `{value}` must be json or off"));
     }
+    value == "json"
 }
