@@ -26,7 +26,7 @@ pub enum Preamble {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the header is too long")]
+    #[error("the PROXY protocol header is too long")]
     TooLong,
     #[error(transparent)]
     V1(#[from] v1::BinaryParseError),

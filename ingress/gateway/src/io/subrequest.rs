@@ -43,15 +43,15 @@ pub struct SubrequestClient {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it is not a server address")]
+    #[error("subrequest has no server address")]
     InvalidAddress,
-    #[error("its name is unknown")]
+    #[error("resolving the server's name failed")]
     Resolve(#[source] std::io::Error),
-    #[error("the exchange failed")]
+    #[error("subrequest failed")]
     Failed(#[source] Box<pingora_core::Error>),
-    #[error("it took more than 10 s")]
+    #[error("subrequest timed out after {} s", REQUEST_TIMEOUT.as_secs())]
     Timeout,
-    #[error("the response is larger than 1 MiB")]
+    #[error("the response to the subrequest is larger than 1 MiB")]
     ResponseTooLarge,
 }
 
