@@ -61,7 +61,7 @@ fn perform(
 ) -> Result<Value, Error> {
     let storage: Box<dyn Storage> = match config.location.starts_with('/') {
         true => Box::new(DirStorage(config.location.clone().into())),
-        false => Box::new(S3::new(config, runtime).map_err(Error::Backup)?),
+        false => Box::new(S3::new(config, runtime)?),
     };
     let repository = match &work {
         Work::Exists => return Ok(json!(Repository::exists(&*storage)?)),

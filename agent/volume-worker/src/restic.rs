@@ -47,12 +47,12 @@ pub struct Repository {
 impl Repository {
     /// Whether the storage has a repository.
     pub fn exists(storage: &dyn Storage) -> Result<bool, Error> {
-        Ok(storage.read("config", None).map_err(Error::Backup)?.is_some())
+        Ok(storage.read("config", None)?.is_some())
     }
 
     /// Creates a repository. Fails if the storage already contains one, or remnants of one.
     pub fn create(storage: Box<dyn Storage>, password: &str, activity: Arc<Activity>) -> Result<Self, Error> {
-        if storage.has_files("snapshots").map_err(Error::Backup)? {
+        if storage.has_files("snapshots")? {
             let location = storage.location();
             return Err(Error::Backup(format!(
                 "{location} has backups already: choose an empty place"
@@ -122,7 +122,7 @@ impl Repository {
     }
 
     pub fn may_remove(&self) -> Result<bool, Error> {
-        self.backend.storage.may_remove().map_err(Error::Backup)
+        self.backend.storage.may_remove()
     }
 
     /// The backups that a swarm has made, oldest first.

@@ -20,6 +20,7 @@ use rusty_s3::{Bucket, Method, UrlStyle};
 use serde::Deserialize;
 use skep_http_client::{HttpError, chain};
 use skep_model::RepositoryAssignment;
+use skep_storage::Error;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -117,16 +118,18 @@ fn parse_page(xml: &str) -> Option<Page> {
 
 impl S3 {
     /// The [`Storage`] methods must be called from threads outside `runtime`.
-    pub fn new(config: &RepositoryAssignment, runtime: Handle) -> Result<S3, String> {
+    pub fn new(config: &RepositoryAssignment, runtime: Handle) -> Result<S3, Error> {
         let location = &config.location;
         let (name, prefix) = parse_location(location).ok_or_else(|| {
-            format!("{location:?} is neither an absolute path nor s3://BUCKET/PREFIX with letters, digits, dots, dashes and underscores")
+            Error::Backup(format!("{location:?} is neither an absolute path nor s3://BUCKET/PREFIX with letters, digits, dots, dashes and underscores"))
         })?;
         let bucket = Url::parse(&config.endpoint)
             .ok()
             .filter(|url| url.path() == "/" && !config.endpoint.contains(['@', '?']))
             .and_then(|url| Bucket::new(url, UrlStyle::Path, name, config.region.clone()).ok())
-            .ok_or("the endpoint must look like https://HOST or https://HOST:PORT")?;
+            .ok_or_else(|| {
+                Error::Backup("the endpoint must look like https://HOST or https://HOST:PORT".into())
+            })?;
         let roots = Some(config.roots.as_bytes()).filter(|roots| !roots.is_empty());
         let client =
             skep_http_client::client(&config.endpoint, roots).and_then(|builder| Ok(builder.build()?));
@@ -135,7 +138,7 @@ impl S3 {
             bucket,
             prefix,
             credentials: Provider::new(config),
-            client: client.map_err(|error| chain(&error))?,
+            client: client.map_err(|error| Error::Backup(chain(&error)))?,
             runtime,
         })
     }
@@ -151,7 +154,7 @@ impl S3 {
     }
 
     /// Retries while the server is unreachable or overloaded. All requests are idempotent.
-    fn send_with_retry(&self, request: &Request) -> Result<(StatusCode, Bytes), String> {
+    fn send_with_retry(&self, request: &Request) -> Result<(StatusCode, Bytes), Error> {
         let is_transient =
             |status: &StatusCode| status.is_server_error() || [408, 429].contains(&status.as_u16());
         // An `Err` from this closure triggers a retry. The `Err` wraps the attempt's whole result, so that
@@ -164,7 +167,7 @@ impl S3 {
         attempt.retry(delays).call().or_else(|failure| failure)
     }
 
-    async fn send(&self, request: &Request<'_>) -> Result<(StatusCode, Bytes), String> {
+    async fn send(&self, request: &Request<'_>) -> Result<(StatusCode, Bytes), Error> {
         let credentials = self.credentials.get().await?;
         let mut headers = Vec::new();
         // The signature covers `content-md5`, and thereby the body. Buckets with Object Lock also require
@@ -209,18 +212,18 @@ impl S3 {
         }
     }
 
-    fn unreachable(&self, error: &(dyn std::error::Error + 'static)) -> String {
+    fn unreachable(&self, error: &(dyn std::error::Error + 'static)) -> Error {
         let reason = chain(error);
         let hint = match reason.contains("UnknownIssuer") {
             true => ". Give the server's root certificate to 'skep volume backup on' with --ca-file",
             false => "",
         };
-        format!("cannot reach {}: {reason}{hint}", self.config.endpoint)
+        Error::Backup(format!("cannot reach {}: {reason}{hint}", self.config.endpoint))
     }
 
-    /// Builds the message for a failed request. It shows only the error's code and message, because some
+    /// Builds the error for a failed request. It shows only the error's code and message, because some
     /// servers also quote the request.
-    fn error_message(&self, action: &str, status: StatusCode, body: &[u8]) -> String {
+    fn request_error(&self, action: &str, status: StatusCode, body: &[u8]) -> Error {
         let error = ErrorResponse::parse(body);
         let code = error.code.as_deref().unwrap_or(status.as_str());
         let message = error.message.as_deref().or(status.canonical_reason());
@@ -239,15 +242,16 @@ impl S3 {
             }
             (_, message) => message,
         };
-        format!("cannot {action} in {}: {reason} ({code})", self.config.location)
+        let location = &self.config.location;
+        Error::Backup(format!("cannot {action} in {location}: {reason} ({code})"))
     }
 
     /// Deletes an object. Returns `None` if the access key has no permission to delete.
-    fn delete(&self, name: &str) -> Result<Option<()>, String> {
+    fn delete(&self, name: &str) -> Result<Option<()>, Error> {
         match self.send_with_retry(&self.request(Method::Delete, name))? {
             (status, _) if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(())),
             (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, _) => Ok(None),
-            (status, body) => Err(self.error_message(&format!("remove {name}"), status, &body)),
+            (status, body) => Err(self.request_error(&format!("remove {name}"), status, &body)),
         }
     }
 }
@@ -257,7 +261,7 @@ impl Storage for S3 {
         self.config.location.clone()
     }
 
-    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String> {
+    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, Error> {
         let prefix = format!("{}{dir}/", self.prefix);
         let mut files = Vec::new();
         let mut token: Option<String> = None;
@@ -270,11 +274,12 @@ impl Storage for S3 {
                 ..self.request(Method::Get, "")
             })?;
             if status != StatusCode::OK {
-                return Err(self.error_message(&format!("list {dir}"), status, &body));
+                return Err(self.request_error(&format!("list {dir}"), status, &body));
             }
             let listed = parse_page(&String::from_utf8_lossy(&body));
+            let endpoint = &self.config.endpoint;
             let (page, next) =
-                listed.ok_or_else(|| format!("{} did not return a list of files", self.config.endpoint))?;
+                listed.ok_or_else(|| Error::Backup(format!("{endpoint} did not return a list of files")))?;
             files.extend(page);
             match next {
                 Some(next) => token = Some(next),
@@ -283,7 +288,7 @@ impl Storage for S3 {
         }
     }
 
-    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
+    fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, Error> {
         let length = range.as_ref().map(|range| range.end - range.start);
         let (status, body) = self.send_with_retry(&Request {
             range,
@@ -292,31 +297,32 @@ impl Storage for S3 {
         if status.is_success() && length.is_none_or(|length| length == body.len() as u64) {
             Ok(Some(body.into()))
         } else if status.is_success() {
-            Err(format!("{name} in {} has the wrong length", self.config.location))
+            let message = format!("{name} in {} has the wrong length", self.config.location);
+            Err(Error::Backup(message))
         } else if ErrorResponse::parse(&body).code.as_deref() == Some("NoSuchKey") {
             Ok(None)
         } else {
-            Err(self.error_message(&format!("read {name}"), status, &body))
+            Err(self.request_error(&format!("read {name}"), status, &body))
         }
     }
 
-    fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
+    fn write(&self, name: &str, content: Vec<u8>) -> Result<(), Error> {
         match self.send_with_retry(&Request {
             body: content.into(),
             ..self.request(Method::Put, name)
         })? {
             (status, _) if status.is_success() => Ok(()),
-            (status, body) => Err(self.error_message("write", status, &body)),
+            (status, body) => Err(self.request_error("write", status, &body)),
         }
     }
 
-    fn remove(&self, name: &str) -> Result<(), String> {
-        self.delete(name)?
-            .ok_or_else(|| format!("the key may not remove {name} in {}", self.config.location))
+    fn remove(&self, name: &str) -> Result<(), Error> {
+        let denied = || Error::Backup(format!("the key may not remove {name} in {}", self.location()));
+        self.delete(name)?.ok_or_else(denied)
     }
 
     /// Checks the permission by deleting a file that does not exist.
-    fn may_remove(&self) -> Result<bool, String> {
+    fn may_remove(&self) -> Result<bool, Error> {
         Ok(self.delete("snapshots/may-skep-delete")?.is_some())
     }
 }

@@ -135,22 +135,22 @@ impl Storage for TruncatingStorage {
     fn location(&self) -> String {
         self.0.location()
     }
-    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String> {
+    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, Error> {
         if dir == "index" {
             sh(&self.1, "truncate -s 1 shrinks");
         }
         self.0.list(dir)
     }
-    fn read(&self, name: &str, dir: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
+    fn read(&self, name: &str, dir: Option<Range<u64>>) -> Result<Option<Vec<u8>>, Error> {
         self.0.read(name, dir)
     }
-    fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
+    fn write(&self, name: &str, content: Vec<u8>) -> Result<(), Error> {
         self.0.write(name, content)
     }
-    fn remove(&self, name: &str) -> Result<(), String> {
+    fn remove(&self, name: &str) -> Result<(), Error> {
         self.0.remove(name)
     }
-    fn may_remove(&self) -> Result<bool, String> {
+    fn may_remove(&self) -> Result<bool, Error> {
         self.0.may_remove()
     }
 }

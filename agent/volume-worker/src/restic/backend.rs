@@ -56,18 +56,18 @@ impl Backend {
     }
 
     /// Calls the storage, unless a failure was recorded. After a failure, nothing more is written or removed.
-    fn call<T>(&self, call: impl FnOnce(&dyn Storage) -> Result<T, String>) -> RusticResult<T> {
+    fn call<T>(&self, call: impl FnOnce(&dyn Storage) -> Result<T, Error>) -> RusticResult<T> {
         if let Some(failure) = self.failure.get() {
             return Err(self.fail(failure.clone()));
         }
         let result = call(&*self.storage);
         self.activity.add(0);
-        result.map_err(|text| self.fail(Error::Backup(text)))
+        result.map_err(|error| self.fail(error))
     }
 
     fn read(&self, kind: FileType, id: &Id, range: Option<Range<u64>>) -> RusticResult<Bytes> {
         let name = storage_path(kind, id);
-        let missing = || format!("{name} is missing in {}", self.storage.location());
+        let missing = || Error::Backup(format!("{name} is missing in {}", self.storage.location()));
         self.call(|storage| storage.read(&name, range)?.map(Bytes::from).ok_or_else(missing))
     }
 }

@@ -6,6 +6,7 @@ use rusty_s3::Credentials;
 use serde::Deserialize;
 use skep_http_client::{HttpError, chain};
 use skep_model::RepositoryAssignment;
+use skep_storage::Error;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -46,7 +47,7 @@ impl Provider {
         ))
     }
 
-    pub async fn get(&self) -> Result<Credentials, String> {
+    pub async fn get(&self) -> Result<Credentials, Error> {
         let (endpoint, mut cache) = match self {
             Provider::Static(credentials) => return Ok(credentials.clone()),
             Provider::InstanceRole { endpoint, cache } => (endpoint, cache.lock().await),
@@ -56,7 +57,8 @@ impl Provider {
         {
             return Ok(credentials.clone());
         }
-        let failed = |reason| format!("cannot get the key of this node's instance role: {reason}");
+        let message = "cannot get the key of this node's instance role";
+        let failed = |reason| Error::Backup(format!("{message}: {reason}"));
         let json = fetch_role_key(endpoint)
             .await
             .map_err(|error| failed(chain(&error)))?;

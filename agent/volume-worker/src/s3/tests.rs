@@ -215,7 +215,7 @@ fn a_real_server_stores_files_and_refuses_wrong_keys() {
             "the bucket does not exist",
         ),
     ] {
-        let error = s3.read("config", None).unwrap_err();
+        let error = s3.read("config", None).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
 }
