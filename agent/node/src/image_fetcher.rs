@@ -14,7 +14,7 @@ use skep_manager::{ClientError, NodeClient};
 use skep_model::desired_state::DesiredState;
 use skep_model::{LocalImage, PeerAssignment};
 use skep_orchestrator::local_image::FETCH_FAILED;
-use skep_volume::FetchImage;
+use skep_volume::{FetchImage, VolumeError};
 use tokio::sync::{Mutex, watch};
 
 /// Max number of random nodes to try after the nodes that should have the image. Any node may still have a
@@ -146,8 +146,9 @@ impl ImageFetcher {
 
 #[async_trait]
 impl FetchImage for ImageFetcher {
-    async fn fetch(&self, tag: &str, image: &LocalImage) -> Result<(), String> {
-        self.try_fetch(tag, image).await.map_err(|error| error.message)
+    async fn fetch(&self, tag: &str, image: &LocalImage) -> Result<(), VolumeError> {
+        let fetched = self.try_fetch(tag, image).await;
+        fetched.map_err(|error| VolumeError::permanent(error.message))
     }
 }
 

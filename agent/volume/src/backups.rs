@@ -123,7 +123,7 @@ async fn sweep(store: &Store, assignments: Arc<Assignments>) -> Result<(), Volum
 ///
 /// # Errors
 /// Something may be left. The text says why.
-pub async fn remove_leftovers(store: &Store) -> Result<(), String> {
+pub async fn remove_leftovers(store: &Store) -> Result<(), VolumeError> {
     let remove = async {
         for scratch in Scratch::list_for_volumes(&store.state_dir)? {
             scratch.clear().await?;
@@ -132,11 +132,9 @@ pub async fn remove_leftovers(store: &Store) -> Result<(), String> {
     };
     let removed = tokio::time::timeout(LEFTOVER_TIMEOUT, remove).await;
     let removed = removed.unwrap_or_else(|_| Err(VolumeError::transient("timed out")));
-    removed.map_err(|error| {
-        format!(
-            "remove the .skep-* directories of backups and restores: {}",
-            error.text
-        )
+    removed.map_err(|error| VolumeError {
+        text: format!("remove the .skep-* directories of backups and restores: {error}"),
+        ..error
     })
 }
 
@@ -209,7 +207,7 @@ mod tests {
         let job = Scratch::for_job(&store.state_dir, &"job".into());
         let copies = job.begin(&volumes).await.unwrap();
         let error = remove_leftovers(&store).await.unwrap_err();
-        assert!(error.contains("skep-volume-test-job"), "{error}");
+        assert!(error.text.contains("skep-volume-test-job"), "{error}");
         assert!(copies[0].dir.exists());
     }
 

@@ -11,11 +11,13 @@ use skep_model::{ClusterId, LocalImage, NodeId};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio_util::task::TaskTracker;
 
+use crate::error::VolumeError;
+
 /// Gets images that are in no registry from other nodes.
 #[async_trait]
 pub trait FetchImage: Send + Sync {
-    /// Fetches the image that `tag` resolved to, unless this node has it. The error is a text for users.
-    async fn fetch(&self, tag: &str, image: &LocalImage) -> Result<(), String>;
+    /// Fetches the image that `tag` resolved to, unless this node has it.
+    async fn fetch(&self, tag: &str, image: &LocalImage) -> Result<(), VolumeError>;
 }
 
 /// The settings and channels of a node that is in a swarm. The controllers only read the channels.

@@ -11,7 +11,8 @@ use skep_host::error_format::chain;
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct VolumeError {
     /// The message for users.
     pub text: String,

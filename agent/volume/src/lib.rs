@@ -42,6 +42,7 @@ mod test_timeline;
 mod transport;
 
 pub use context::{FetchImage, NodeContext};
+pub use error::VolumeError;
 use futures_util::future::BoxFuture;
 use transport::listener::Listener;
 

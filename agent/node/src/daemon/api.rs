@@ -259,8 +259,8 @@ impl NodeDaemon for Daemon {
             return Ok(());
         }
         match removal::report(&channels.client, marker).await {
-            Err(text) if may_return => return Err(errors::error(503, text)),
-            Err(text) => tracing::debug!(error = text, "cannot report the removal of a volume"),
+            Err(error) if may_return => return Err(errors::error(503, error.text)),
+            Err(error) => tracing::debug!(%error, "cannot report the removal of a volume"),
             Ok(()) => {}
         }
         Ok(())

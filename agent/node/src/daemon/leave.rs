@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::bail;
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
 use skep_docker::engine::Engine;
@@ -18,7 +19,7 @@ use tokio::task::JoinSet;
 
 use super::damaged_state::mark_leave;
 use super::errors::{error, not_in_a_swarm};
-use super::leave_notification::notify_managers;
+use super::leave_notification::{notify_managers, recovery_hint};
 use super::{Daemon, State};
 use crate::state::MemberChannels;
 
@@ -66,6 +67,7 @@ impl Daemon {
         let progress = |text| drop(self.state.send_replace(State::Leaving(text)));
         let ((quiesced, removed), notified) = tokio::join!(ending, notify_managers(&channels, progress));
         self.state.send_replace(State::Inactive);
+        let notified = notified.map_err(|failure| recovery_hint(&channels.node_id, &failure));
         drop(channels);
         let mut errors = self.clear_task_files();
         errors.extend(quiesced.stop(true).await);
@@ -110,13 +112,14 @@ impl Daemon {
     async fn finish_leave(
         &self,
         mut errors: Vec<String>,
-        removed: Result<(), String>,
+        removed: anyhow::Result<()>,
     ) -> Result<(), ApiError> {
         errors.extend(wipe(&self.context.engine, &self.context.state_dir, removed.is_ok()).await);
         for failure in errors {
             tracing::warn!(error = failure, "leave");
         }
-        removed.map_err(|reason| {
+        removed.map_err(|failure| {
+            let reason = chain(&*failure);
             let text = format!(
                 "this node has left its swarm, but containers of the swarm may still run here: {reason}. Run \
                  `docker swarm leave --force` again"
@@ -176,11 +179,10 @@ fn manager_leave_warning(channels: &MemberChannels) -> Option<String> {
 ///
 /// # Errors
 /// Some containers may be left. The text says why.
-pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> Result<(), String> {
+pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for _ in 0..MAX_REMOVE_ATTEMPTS {
-        let ids = engine.task_container_ids(label_filter).await;
-        let ids = ids.map_err(|failure| chain(&failure))?;
+        let ids = engine.task_container_ids(label_filter).await?;
         if ids.is_empty() {
             return Ok(());
         }
@@ -198,10 +200,9 @@ pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> Re
             tokio::time::sleep(REMOVE_RETRY_DELAY).await;
         }
     }
-    let ids = engine.task_container_ids(label_filter).await;
-    match ids.map_err(|failure| chain(&failure))?.as_slice() {
+    match engine.task_container_ids(label_filter).await?.as_slice() {
         [] => Ok(()),
-        left => Err(format!("{} ({})", left.join(", "), failures.join("; "))),
+        left => bail!("{} ({})", left.join(", "), failures.join("; ")),
     }
 }
 
@@ -211,7 +212,8 @@ pub(super) async fn wipe(engine: &Engine, state_dir: &Path, has_left: bool) -> V
         engine: engine.clone(),
         state_dir: state_dir.to_path_buf(),
     };
-    let mut errors = Vec::from_iter(backups::remove_leftovers(&store).await.err());
+    let removed = backups::remove_leftovers(&store).await;
+    let mut errors = Vec::from_iter(removed.err().map(|failure| failure.text));
     errors.extend(in_place(|| empty_state_dir(state_dir, has_left)));
     errors
 }

@@ -25,19 +25,18 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// called with a status message for users.
 ///
 /// # Errors
-/// The other managers still count this manager. The text says what to run there.
+/// The other managers still count this manager. [`recovery_hint`] says what to run there.
 pub(super) async fn notify_managers(
     channels: &MemberChannels,
     progress: impl Fn(String),
-) -> Result<(), String> {
+) -> Result<(), ClientError> {
     // The managers no longer count a removed node, and would refuse its request.
     if channels.session_status.borrow().is_removed {
         return Ok(());
     }
     let leave = |timeout| channels.client.leave_within(timeout);
     if is_one_of_several_managers(channels) {
-        let result = retry_leave(leave, progress).await;
-        return result.map_err(|failure| recovery_hint(&channels.node_id, &failure));
+        return retry_leave(leave, progress).await;
     }
     // This node is a worker, or the swarm's only manager. If it is the only manager and there is no leader,
     // skip the notification: no other manager exists, and this one would not respond to its own request.
@@ -104,7 +103,7 @@ where
     }
 }
 
-fn recovery_hint(node_id: &NodeId, failure: &ClientError) -> String {
+pub(super) fn recovery_hint(node_id: &NodeId, failure: &ClientError) -> String {
     format!(
         "this node has left its swarm, but the other managers still count it ({}). If they have a leader, run \
          `docker node demote {node_id}` and then `docker node rm --force {node_id}` on one of them. If they have none, and no \

@@ -100,6 +100,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     if has_docker && has_membership(&options.state_dir) {
         if let Some(label_filter) = container_filter(&options.state_dir, is_swarm_mode_active) {
             if let Err(left) = remove_containers(&engine, &label_filter).await {
+                let left = chain(&*left);
                 bail!("containers of the swarm are left: {left}. Remove them, then run apt purge skep again");
             }
         } else {
@@ -148,12 +149,13 @@ fn container_filter(state_dir: &Path, is_swarm_mode_active: bool) -> Option<Stri
 
 /// Notifies the managers, which then remove this node at once. Prints a hint if none responds.
 async fn notify_managers(state_dir: &Path) {
-    let reason = match state_dir::load(state_dir, None) {
+    let result = match state_dir::load(state_dir, None) {
         Ok(None) => return,
         Ok(Some((member_info, identity))) => send_leave(state_dir, member_info, identity).await,
-        Err(failure) => Err(chain(&failure)),
+        Err(failure) => Err(failure.into()),
     };
-    if let Err(reason) = reason {
+    if let Err(failure) = result {
+        let reason = chain(&*failure);
         say_error!(
             "the managers do not know that this node has left ({reason}): run docker node rm --force there. If they have no leader now, see \
              /usr/share/doc/skep/docs/guides/disaster-recovery.md"
@@ -161,7 +163,7 @@ async fn notify_managers(state_dir: &Path) {
     }
 }
 
-async fn send_leave(state_dir: &Path, member_info: MemberInfo, identity: Identity) -> Result<(), String> {
+async fn send_leave(state_dir: &Path, member_info: MemberInfo, identity: Identity) -> anyhow::Result<()> {
     let advertised = member_info.advertise.clone();
     let desired = AssignmentCache::new(state_dir).load(&identity.node_id);
     let stored = start_params(member_info, identity, None, None, desired);
@@ -173,8 +175,7 @@ async fn send_leave(state_dir: &Path, member_info: MemberInfo, identity: Identit
     }
     let channels = MemberChannels::new(identity, managers, Clock::default());
     let response = tokio::time::timeout(NOTIFY_TIMEOUT, channels.client.leave()).await;
-    let response = response.map_err(|_| "they do not respond".to_string())?;
-    response.map_err(|failure| chain(&failure))
+    Ok(response.ok().context("no manager responds")??)
 }
 
 #[cfg(test)]

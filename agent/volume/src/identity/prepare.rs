@@ -138,19 +138,17 @@ impl Preparer {
         assignments: &Assignments,
         task_id: &TaskId,
         mounts: &[Mount],
-    ) -> Result<(), String> {
+    ) -> Result<(), VolumeError> {
         if let Some(reason) = blocking_restore(assignments, task_id) {
-            return Err(reason);
+            return Err(VolumeError::transient(reason));
         }
         for (name, assignment) in &assignments.volumes {
             let Some(mount) = mounts.iter().find(|mount| is_within(&mount.source, name)) else {
                 continue;
             };
             let lock = self.lock_for(&Scratch::for_volume(&self.store.state_dir, name));
-            let prepared = self
-                .prepare_one(assignments, assignment, mount, &mut *lock.lock().await)
-                .await;
-            prepared.map_err(|error| error.text)?;
+            self.prepare_one(assignments, assignment, mount, &mut *lock.lock().await)
+                .await?;
         }
         Ok(())
     }

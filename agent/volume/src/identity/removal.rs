@@ -33,7 +33,7 @@ pub async fn marker_of(store: &Store, name: &str) -> Option<VolumeMarker> {
 ///
 /// # Errors
 /// Fails if no manager responds. The message is meant for users.
-pub async fn report(client: &NodeClient, marker: VolumeMarker) -> Result<(), String> {
+pub async fn report(client: &NodeClient, marker: VolumeMarker) -> Result<(), VolumeError> {
     let name = marker.name.clone();
     let report = ReportVolumes {
         kind: VolumeReportKind::Removed.into(),
@@ -41,10 +41,10 @@ pub async fn report(client: &NodeClient, marker: VolumeMarker) -> Result<(), Str
         ..ReportVolumes::default()
     };
     client.report_volumes(report).await.map_err(|error| {
-        format!(
+        VolumeError::transient(format!(
             "volume {name} was removed, but the swarm may restore it from its backup or standby: {}. \
              To prevent that, run 'skep volume forget {name}' on a manager",
             chain(&error)
-        )
+        ))
     })
 }

@@ -174,8 +174,7 @@ impl Target for Host {
         }
         for image in &assignment.images {
             if let Some(local) = &image.local {
-                let fetched = self.context.images.fetch(&image.name, local).await;
-                fetched.map_err(VolumeError::permanent)?;
+                self.context.images.fetch(&image.name, local).await?;
                 continue;
             }
             if builtin_images::is_builtin(&image.name) || engine.has_image(&image.name).await? {

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use serde_json::json;
-use skep_host::error_format::chain;
 use skep_model::{Assignments, VolumeMarker};
 use skep_storage::replication::read_metadata;
 
@@ -24,7 +23,7 @@ pub fn list(standbys_dir: &Path, assignments: &Assignments) -> Vec<VolumeMarker>
         let id = replication.id.as_str();
         match read(&standbys_dir.join(id).join("copy")) {
             Ok(found) => markers.extend(found),
-            Err(error) => tracing::warn!(id, error, "cannot read the markers of a standby copy"),
+            Err(error) => tracing::warn!(id, %error, "cannot read the markers of a standby copy"),
         }
     }
     for marker in &mut markers {
@@ -33,9 +32,9 @@ pub fn list(standbys_dir: &Path, assignments: &Assignments) -> Vec<VolumeMarker>
     markers
 }
 
-fn read(location: &Path) -> Result<Vec<VolumeMarker>, String> {
-    match read_metadata(location).map_err(|error| chain(&error))? {
-        Some(metadata) => serde_json::from_str(&metadata).map_err(|error| error.to_string()),
+fn read(location: &Path) -> anyhow::Result<Vec<VolumeMarker>> {
+    match read_metadata(location)? {
+        Some(metadata) => Ok(serde_json::from_str(&metadata)?),
         None => Ok(Vec::new()),
     }
 }

@@ -94,7 +94,7 @@ impl Worker {
         tokio::select! {
             biased;
             prepared = self.volumes.prepare(&desired.assignments, task_id, &mounts) => {
-                prepared.map_err(|reason| Outcome::Retry { reason })
+                prepared.map_err(|error| Outcome::Retry { reason: error.text })
             }
             () = self.wait_until_cancelled(task_id) => Err(Outcome::Inspect(name)),
         }
