@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use skep_common::{chain, json_lines};
 use skep_network::Driver;
 use skep_network::port_forwarding::core::host::HostTable;
@@ -111,7 +111,7 @@ impl Server {
     }
 
     async fn install(&mut self, host: HostTable) -> anyhow::Result<()> {
-        host.table.check(host.own).map_err(|reason| anyhow!(reason))?;
+        host.table.check(host.own)?;
         PortForwardingFile::new(&self.state_dir).save(&host)?;
         match &mut self.forwarder {
             Some(current) if current.has_same_hosts(&host) => current.set_table(host),

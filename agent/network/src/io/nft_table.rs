@@ -1,6 +1,7 @@
 //! An nftables table that a step replaces as a whole. A slow `nft` goes on in the background, so that it
 //! delays no other step.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
@@ -22,7 +23,7 @@ pub struct NftTable {
     script: String,
     background: Option<BackgroundUpdate>,
     /// The error of the last update that has ended. It is reported until an update succeeds.
-    failure: Option<String>,
+    failure: Option<Arc<ToolError>>,
     background_ended: watch::Sender<()>,
 }
 
@@ -59,8 +60,8 @@ impl NftTable {
     /// is still running. At most one `nft` runs at a time, so an older script never overwrites a newer one.
     ///
     /// # Errors
-    /// A message if `nft` is missing, refuses the script or times out. The old table then stays in force.
-    pub async fn sync(&mut self, script: String) -> Result<bool, String> {
+    /// Fails if `nft` is missing, refuses the script or times out. The old table then stays in force.
+    pub async fn sync(&mut self, script: String) -> Result<bool, Arc<ToolError>> {
         let operation = self.operation;
         self.sync_with(
             script,
@@ -69,7 +70,11 @@ impl NftTable {
         .await
     }
 
-    async fn sync_with<F>(&mut self, script: String, apply: impl FnOnce(String) -> F) -> Result<bool, String>
+    async fn sync_with<F>(
+        &mut self,
+        script: String,
+        apply: impl FnOnce(String) -> F,
+    ) -> Result<bool, Arc<ToolError>>
     where
         F: Future<Output = Result<(), ToolError>> + Send + 'static,
     {
@@ -107,22 +112,20 @@ impl NftTable {
         self.unfinished()
     }
 
-    fn finish(&mut self, result: Result<(), ToolError>) -> Result<(), String> {
-        let result = result.map_err(|error| error.to_string());
+    fn finish(&mut self, result: Result<(), ToolError>) -> Result<(), Arc<ToolError>> {
+        let result = result.map_err(Arc::new);
         self.background = None;
         self.failure = result.clone().err();
         result.inspect_err(|_| self.invalidate())
     }
 
-    fn unfinished(&self) -> Result<bool, String> {
+    fn unfinished(&self) -> Result<bool, Arc<ToolError>> {
         self.failure.clone().map_or(Ok(false), Err)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use parking_lot::Mutex;
     use tokio::time::sleep;
 
@@ -158,7 +161,8 @@ mod tests {
                 applied.lock().push(script);
                 Ok(())
             };
-            self.table.sync_with(script.to_string(), apply).await
+            let result = self.table.sync_with(script.to_string(), apply).await;
+            result.map_err(|error| error.to_string())
         }
     }
 

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use http::Uri;
+use http::uri::{InvalidUri, Uri};
 use serde::{Deserialize, Serialize};
 use skep_model::SecretOrConfig;
 use skep_orchestrator::state::ClusterState;
@@ -35,23 +35,27 @@ impl fmt::Debug for Webhook {
     }
 }
 
+const EXPECTED_URL: &str = "expected an address such as https://hooks.example.com/abc";
+
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidUrl {
+    #[error("{0}: {EXPECTED_URL}")]
+    Syntax(#[from] InvalidUri),
+    #[error("the scheme is neither http nor https: {EXPECTED_URL}")]
+    Scheme,
+    #[error("the address has a password in it, which is not sent: use --secret")]
+    Password,
+}
+
 /// The name or address of the server, with its port if it has one.
-///
-/// # Errors
-/// The URL is invalid. The text says why.
-pub fn host(url: &str) -> Result<String, String> {
-    let expected = "expected an address such as https://hooks.example.com/abc";
-    let uri = url
-        .parse::<Uri>()
-        .map_err(|error| format!("{error}: {expected}"))?;
+pub fn host(url: &str) -> Result<String, InvalidUrl> {
+    let uri = url.parse::<Uri>()?;
     match (uri.scheme_str(), uri.authority()) {
         (Some("http" | "https"), Some(authority)) if authority.as_str().contains('@') => {
-            Err("the address has a password in it, which is not sent: use --secret".to_string())
+            Err(InvalidUrl::Password)
         }
         (Some("http" | "https"), Some(authority)) => Ok(authority.to_string()),
-        _ => Err(format!(
-            "it begins neither with http:// nor with https://: {expected}"
-        )),
+        _ => Err(InvalidUrl::Scheme),
     }
 }
 
@@ -86,10 +90,10 @@ mod tests {
     #[test]
     fn addresses_are_checked() {
         assert_eq!(
-            host("https://hooks.slack.com/services/T0/B0/x").as_deref(),
-            Ok("hooks.slack.com")
+            host("https://hooks.slack.com/services/T0/B0/x").unwrap(),
+            "hooks.slack.com"
         );
-        assert_eq!(host("http://10.0.0.5:9000/a?b=c").as_deref(), Ok("10.0.0.5:9000"));
+        assert_eq!(host("http://10.0.0.5:9000/a?b=c").unwrap(), "10.0.0.5:9000");
         for (url, reason) in [
             ("hooks.slack.com/services", "http"),
             ("ftp://example.com/", "neither"),
@@ -97,7 +101,7 @@ mod tests {
             ("https://user:word@example.com/", "--secret"),
             ("", "expected"),
         ] {
-            let refused = host(url).unwrap_err();
+            let refused = host(url).unwrap_err().to_string();
             assert!(refused.contains(reason), "{url}: {refused}");
         }
     }

@@ -8,6 +8,7 @@ use skep_host::error_format::chain;
 
 use crate::core::endpoint::{ConnectedEndpoint, Endpoints};
 use crate::core::problems::{Affected, Problem, Problems};
+use crate::error::NetworkError;
 use crate::io::namespace;
 
 #[derive(Default)]
@@ -38,7 +39,8 @@ impl OlderConnections {
                 Ok(()) => {}
                 // The container has ended.
                 Err(_) if !namespace::is_mounted(&local.namespace) => {}
-                Err(reason) => {
+                Err(error) => {
+                    let reason = chain(&error);
                     let text = format!(
                         "cannot apply network policy to the open connections of {}: {reason}",
                         local.address
@@ -50,11 +52,7 @@ impl OlderConnections {
     }
 }
 
-fn track(datapath: &mut Datapath, local: &ConnectedEndpoint) -> Result<(), String> {
-    let connections = namespace::run_at_path(&local.namespace, open_connections)
-        .map_err(|error| chain(&error))?
-        .map_err(|error| chain(&error))?;
-    datapath
-        .track_connections(local.vni, &Vec::from_iter(local.addresses()), &connections)
-        .map_err(|error| chain(&error))
+fn track(datapath: &mut Datapath, local: &ConnectedEndpoint) -> Result<(), NetworkError> {
+    let connections = namespace::run_at_path(&local.namespace, open_connections)??;
+    Ok(datapath.track_connections(local.vni, &Vec::from_iter(local.addresses()), &connections)?)
 }

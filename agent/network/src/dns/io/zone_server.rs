@@ -23,7 +23,16 @@ use crate::dns::io::certificates::Certificates;
 use crate::inputs::TlsIdentity;
 use crate::io::nft_table::NftTable;
 use crate::io::port_owner::PortOwners;
+use crate::io::tool_error::ToolError;
 use crate::peers::core::health::NodeHealth;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ZoneServerError {
+    #[error("DNS questions from outside cannot be limited: {0}")]
+    RateLimits(#[from] Arc<ToolError>),
+    #[error("the DNS server does not start: {0}")]
+    Start(#[source] anyhow::Error),
+}
 
 pub struct ZoneServer {
     identity: watch::Receiver<TlsIdentity>,
@@ -61,14 +70,14 @@ impl ZoneServer {
     /// Brings the server up to date after any change. Returns `false` while the rate limits are loading.
     ///
     /// # Errors
-    /// A message if the rate limits cannot be changed, or the server does not start.
+    /// Fails if the rate limits cannot be changed, or the server does not start.
     pub async fn sync(
         &mut self,
         assignments: &Assignments,
         health: &NodeHealth,
         local_addresses: &[IpAddr],
         problems: &mut Problems,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, ZoneServerError> {
         self.addresses = local_addresses
             .iter()
             .copied()
@@ -92,7 +101,7 @@ impl ZoneServer {
                 .certificates
                 .config()
                 .and_then(|tls| Ok(ExternalServer::start(tls)?));
-            self.server = Some(started.map_err(|error| format!("it does not start: {error}"))?);
+            self.server = Some(started.map_err(ZoneServerError::Start)?);
         }
         let hosts = self.hosts(assignments);
         if let Some(server) = &self.server {
@@ -113,9 +122,8 @@ impl ZoneServer {
         Ok(true)
     }
 
-    async fn apply_rate_limits(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<bool, String> {
-        let applied = self.rate_limits.sync(script(addresses)).await;
-        applied.map_err(|error| format!("DNS questions from outside cannot be limited: {error}"))
+    async fn apply_rate_limits(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<bool, ZoneServerError> {
+        Ok(self.rate_limits.sync(script(addresses)).await?)
     }
 
     /// Returns the addresses that the DNS server listens on, and a message for each port that cannot be

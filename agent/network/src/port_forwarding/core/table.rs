@@ -68,13 +68,24 @@ impl fmt::Display for ForwardedPort {
     }
 }
 
+/// Why a host cannot use a [`ForwardingTable`].
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidTable {
+    #[error("{0} is not one of the hosts of the move")]
+    UnknownHost(Ipv4Addr),
+    #[error("other hosts cannot reach a host at the address {0}")]
+    UnreachableHost(Ipv4Addr),
+    #[error("{0} would pass port {1} on to two services")]
+    DuplicatePort(Ipv4Addr, String),
+}
+
 impl ForwardingTable {
     /// Checks that the host with the address `local_address` can use this table.
     ///
     /// # Errors
     /// `local_address` or an address of a port is not in `hosts`, or the host would forward one port to two
     /// services.
-    pub fn check(&self, local_address: Ipv4Addr) -> Result<(), String> {
+    pub fn check(&self, local_address: Ipv4Addr) -> Result<(), InvalidTable> {
         let named = self
             .ports
             .iter()
@@ -83,14 +94,14 @@ impl ForwardingTable {
             .chain([&local_address])
             .find(|host| !self.hosts.contains(host))
         {
-            return Err(format!("{other} is not one of the hosts of the move"));
+            return Err(InvalidTable::UnknownHost(*other));
         }
         if let Some(wrong) = self
             .hosts
             .iter()
             .find(|host| host.is_unspecified() || host.is_loopback())
         {
-            return Err(format!("other hosts cannot reach a host at the address {wrong}"));
+            return Err(InvalidTable::UnreachableHost(*wrong));
         }
         let mut seen = BTreeSet::new();
         let mut forwarded = self
@@ -98,9 +109,7 @@ impl ForwardingTable {
             .iter()
             .filter(|port| port.is_forwarded_by(local_address));
         match forwarded.find(|port| !seen.insert((port.protocol, port.number))) {
-            Some(port) => Err(format!(
-                "{local_address} would pass port {port} on to two services"
-            )),
+            Some(port) => Err(InvalidTable::DuplicatePort(local_address, port.to_string())),
             None => Ok(()),
         }
     }

@@ -392,8 +392,8 @@ impl NetworkReconciler {
 }
 
 /// Converts the result of a feature that returns `false` while it works in the background.
-fn in_force(result: Result<bool, String>) -> StepResult {
-    match result.map_err(StepError::Failed)? {
+fn in_force(result: Result<bool, impl ToString>) -> StepResult {
+    match result.map_err(|error| StepError::Failed(error.to_string()))? {
         true => Ok(()),
         false => Err(StepError::Waiting),
     }
