@@ -182,17 +182,17 @@ fn without_environment(command: Command) -> Command {
 }
 
 /// Returns the value as text, if the agent has an option of that name and accepts the value.
-fn validate_value(key: &str, value: &DeValue) -> Result<String, String> {
+fn validate_value(key: &str, value: &DeValue) -> anyhow::Result<String> {
     let value = match value {
         DeValue::String(text) => text.to_string(),
         DeValue::Integer(number) => number.to_string(),
         DeValue::Boolean(yes) => yes.to_string(),
-        DeValue::Table(_) => return Err(format!("there are no sections, such as [{key}]")),
+        DeValue::Table(_) => bail!("there are no sections, such as [{key}]"),
         other => {
-            return Err(format!(
+            bail!(
                 "{key} must be a text in quotes, not a value of type {}",
                 other.type_str()
-            ));
+            );
         }
     };
     let command = without_environment(agent_command()).disable_help_flag(true);
@@ -207,15 +207,15 @@ fn validate_value(key: &str, value: &DeValue) -> Result<String, String> {
     if error.kind() == clap::error::ErrorKind::UnknownArgument {
         let nearest = context(ContextKind::SuggestedArg);
         let hint = nearest.map(|option| format!(". Do you mean {}?", option.trim_start_matches('-')));
-        return Err(format!("there is no setting {key}{}", hint.unwrap_or_default()));
+        bail!("there is no setting {key}{}", hint.unwrap_or_default());
     }
     let source = std::error::Error::source(&error).map(ToString::to_string);
     let reason = source
         .or_else(|| context(ContextKind::ValidValue).map(|values| format!("it must be one of {values}")));
-    Err(format!(
+    bail!(
         "{key} cannot be \"{value}\": {}",
         reason.unwrap_or_else(|| error.kind().to_string())
-    ))
+    )
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::str::FromStr;
 
+use anyhow::Context;
+
 /// A kind of loss. Users accept each kind separately, so that accepting a harmless loss does not also accept
 /// a serious one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,10 +66,10 @@ impl Loss {
 }
 
 impl FromStr for Loss {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Loss, String> {
+    fn from_str(text: &str) -> anyhow::Result<Loss> {
         let found = Loss::ALL.into_iter().find(|kind| kind.name() == text);
-        found.ok_or_else(|| format!("the kinds are {}", Loss::ALL.map(Loss::name).join(", ")))
+        found.with_context(|| format!("the kinds are {}", Loss::ALL.map(Loss::name).join(", ")))
     }
 }

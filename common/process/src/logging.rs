@@ -4,6 +4,7 @@
 use std::sync::OnceLock;
 
 use crate::sanitize::SanitizedStderr;
+use anyhow::bail;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -25,14 +26,12 @@ pub struct LogOptions {
 }
 
 /// Rejects a misspelled level. `EnvFilter` would take it for a target name, and log nothing.
-fn log_filter(text: &str) -> Result<String, String> {
+fn log_filter(text: &str) -> anyhow::Result<String> {
     let is_misspelled = |part: &&str| !part.contains(['=', '[']) && part.parse::<LevelFilter>().is_err();
     if let Some(part) = text.split(',').find(is_misspelled) {
-        return Err(format!(
-            "{part} is not a log level: use error, warn, info, debug or trace"
-        ));
+        bail!("{part} is not a log level: use error, warn, info, debug or trace");
     }
-    EnvFilter::try_new(text).map_err(|error| error.to_string())?;
+    EnvFilter::try_new(text)?;
     Ok(text.to_string())
 }
 

@@ -44,10 +44,10 @@ pub enum AlertCommand {
     Ls(Output),
 }
 
-fn parse_seconds(text: &str) -> Result<i64, String> {
+fn parse_seconds(text: &str) -> Result<i64, &'static str> {
     let seconds = duration::parse(text).map(|nanos| nanos / 1_000_000_000);
     let seconds = seconds.filter(|seconds| (1..=24 * 3600).contains(seconds));
-    seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 5m".to_string())
+    seconds.ok_or("expected a duration from 1s to 24h, such as 5m")
 }
 
 /// # Errors

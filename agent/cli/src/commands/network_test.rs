@@ -7,6 +7,7 @@ mod report;
 mod segmentation;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -233,7 +234,7 @@ async fn check_published_port(
         .flatten()
         .map(|source| ClientAddress::classify(*source, local_ip, address.ip()));
     let client = verdicts.max().unwrap_or(ClientAddress::Untested);
-    let errors = results.into_iter().map(|result| result.err().unwrap_or_default());
+    let errors = results.into_iter().map(peer::error_text);
     PortResult {
         node,
         address: address.to_string(),
@@ -245,12 +246,12 @@ async fn check_published_port(
 /// Calls `probe` `2 * count` times, in batches of concurrent calls. `count` is the number of nodes. The
 /// caller runs this function for all nodes at once, so each batch is limited to [`MAX_CONNECTIONS`] / `count`
 /// calls. Stops after a batch with a failure, because each failure takes seconds.
-async fn probe_in_batches<F: Future<Output = Result<SourceAddress, String>>>(
+async fn probe_in_batches<F: Future<Output = io::Result<SourceAddress>>>(
     count: usize,
     probe: impl Fn() -> F,
-) -> Vec<Result<SourceAddress, String>> {
+) -> Vec<io::Result<SourceAddress>> {
     let total = 2 * count;
-    let mut results = Vec::<Result<SourceAddress, String>>::new();
+    let mut results = Vec::<io::Result<SourceAddress>>::new();
     while results.len() < total && results.iter().all(Result::is_ok) {
         let size = (MAX_CONNECTIONS / count).clamp(1, total - results.len());
         results.extend(join_all((0..size).map(|_| probe())).await);
@@ -381,7 +382,7 @@ mod tests {
             assert!(open.get() <= MAX_CONNECTIONS);
             sleep(POLL_INTERVAL).await;
             open.set(open.get() - 1);
-            Ok::<_, String>(SourceAddress { sent: ip, seen: ip })
+            io::Result::Ok(SourceAddress { sent: ip, seen: ip })
         };
         let ports = join_all((0..NODES).map(|_| probe_in_batches(NODES, probe))).await;
         assert!(ports.iter().all(|results| results.len() == 2 * NODES));
@@ -389,7 +390,8 @@ mod tests {
 
     #[tokio::test]
     async fn probes_stop_after_a_failed_batch() {
-        let results = probe_in_batches(100, || std::future::ready(Err("no response".to_string()))).await;
+        let results =
+            probe_in_batches(100, || std::future::ready(Err(io::Error::other("no response")))).await;
         assert_eq!(results.len(), MAX_CONNECTIONS / 100);
     }
 }

@@ -49,12 +49,12 @@ pub struct PortMapping {
     remote: u16,
 }
 
-fn parse_port_mapping(text: &str) -> Result<PortMapping, String> {
+fn parse_port_mapping(text: &str) -> Result<PortMapping, &'static str> {
     let (local, remote) = text.split_once(':').unwrap_or((text, text));
     let remote = remote.parse().ok().filter(|port| *port != 0);
     match (local.parse(), remote) {
         (Ok(local), Some(remote)) => Ok(PortMapping { local, remote }),
-        _ => Err("expected two ports such as 8080:80, or one".to_string()),
+        _ => Err("expected two ports such as 8080:80, or one"),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The scalar values in the output of `docker compose config`. Versions of Compose differ in whether they
 //! quote numbers.
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use skep_model::{Nanos, duration};
 
@@ -27,15 +28,15 @@ impl Number {
 }
 
 impl TryFrom<Scalar> for Number {
-    type Error = String;
+    type Error = anyhow::Error;
 
-    fn try_from(scalar: Scalar) -> Result<Self, String> {
+    fn try_from(scalar: Scalar) -> anyhow::Result<Self> {
         match scalar {
             Scalar::Number(number) => Ok(Self(number)),
             Scalar::Text(text) => text
                 .parse()
                 .map(Self)
-                .map_err(|_| format!("invalid number {text}")),
+                .map_err(|_| anyhow!("invalid number {text}")),
         }
     }
 }
@@ -46,14 +47,14 @@ impl TryFrom<Scalar> for Number {
 pub struct FileMode(pub u32);
 
 impl TryFrom<Scalar> for FileMode {
-    type Error = String;
+    type Error = anyhow::Error;
 
-    fn try_from(scalar: Scalar) -> Result<Self, String> {
+    fn try_from(scalar: Scalar) -> anyhow::Result<Self> {
         match scalar {
             Scalar::Number(number) => Ok(Self(number as u32)),
             Scalar::Text(text) => u32::from_str_radix(&text, 8)
                 .map(Self)
-                .map_err(|_| format!("invalid mode {text}")),
+                .map_err(|_| anyhow!("invalid mode {text}")),
         }
     }
 }
@@ -64,10 +65,10 @@ impl TryFrom<Scalar> for FileMode {
 pub struct Duration(pub Nanos);
 
 impl TryFrom<String> for Duration {
-    type Error = String;
+    type Error = anyhow::Error;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> anyhow::Result<Self> {
         let nanos = duration::parse_go(&text).map(Self);
-        nanos.ok_or_else(|| format!("invalid duration {text}"))
+        nanos.ok_or_else(|| anyhow!("invalid duration {text}"))
     }
 }

@@ -162,8 +162,10 @@ impl Builder<'_> {
     /// error message.
     fn apply_required(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
         let what = self.title(id);
-        self.apply(change)
-            .map_err(|reason| TranslateError::Refused { what, reason })
+        self.apply(change).map_err(|error| TranslateError::Refused {
+            what,
+            reason: error.to_string(),
+        })
     }
 
     /// Creates the swarm and its nodes. All nodes start as ready and active, so that their task history can
@@ -222,7 +224,7 @@ impl Builder<'_> {
             let id = network.id.clone();
             let spec = network.spec.clone();
             if let Err(reason) = self.apply(Change::CreateNetwork(CreateNetwork { id, spec })) {
-                self.add_loss(Loss::Objects, &network.id, &reason);
+                self.add_loss(Loss::Objects, &network.id, &reason.to_string());
                 continue;
             }
             if let Some(mut created) = self.state.networks.edit(&network.id) {
@@ -246,7 +248,7 @@ impl Builder<'_> {
                 spec: payload.spec.clone(),
             };
             if let Err(reason) = self.apply(Change::CreateSecretOrConfig(create)) {
-                self.add_loss(Loss::Objects, &payload.id, &reason);
+                self.add_loss(Loss::Objects, &payload.id, &reason.to_string());
             }
             let stored = match kind {
                 SecretOrConfigKind::Secret => &mut self.state.secrets,

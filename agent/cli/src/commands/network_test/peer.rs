@@ -3,6 +3,7 @@
 //! prints the results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -135,27 +136,32 @@ async fn run_checks(peer: &PeerOptions, node: String) -> PeerReport {
     let vip = resolve(&peer.service).await;
     let vip = match vip.first() {
         Some(vip) => join_all((0..peer.count).map(|_| probe(*vip))).await,
-        None => vec![Err(format!("the name {} has no address", peer.service))],
+        None => vec![Err(io::Error::other(format!(
+            "the name {} has no address",
+            peer.service
+        )))],
     };
-    let lossy = tasks.iter().filter(|(_, result)| *result == Ok(true));
+    let lossy = tasks.iter().filter(|(_, result)| matches!(result, Ok(true)));
     PeerReport {
         service: peer.service.clone(),
         node,
         loses_large_packets: lossy.map(|(address, _)| address.clone()).collect(),
         tasks: tasks
             .into_iter()
-            .map(|(address, result)| (address, result.err().unwrap_or_default()))
+            .map(|(address, result)| (address, error_text(result)))
             .collect(),
         egress,
-        vip: vip
-            .into_iter()
-            .map(|result| result.err().unwrap_or_default())
-            .collect(),
+        vip: vip.into_iter().map(error_text).collect(),
     }
 }
 
+/// The error as the report shows it. Empty after a success.
+pub fn error_text<T>(result: io::Result<T>) -> String {
+    result.err().map(|error| error.to_string()).unwrap_or_default()
+}
+
 /// Connects to another test container. Returns whether large packets to it are lost.
-async fn check_task(service: &str, address: SocketAddr) -> Result<bool, String> {
+async fn check_task(service: &str, address: SocketAddr) -> io::Result<bool> {
     probe(address).await?;
     // WireGuard splits large packets before the card sees them.
     if service == ENCRYPTED {
@@ -175,7 +181,7 @@ async fn egress(peer: &PeerOptions, node: &str) -> BTreeMap<String, String> {
     let targets = other.into_iter().chain(peer.egress.as_deref());
     let results = targets.map(|target| async move {
         let result = retry(EGRESS_RETRY_PERIOD, || TcpStream::connect(target)).await;
-        (target.to_string(), result.err().unwrap_or_default())
+        (target.to_string(), error_text(result))
     });
     join_all(results).await.into_iter().collect()
 }
@@ -190,30 +196,31 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
 }
 
 /// Reads the response of the test container at `address`.
-pub async fn probe(address: SocketAddr) -> Result<SourceAddress, String> {
+pub async fn probe(address: SocketAddr) -> io::Result<SourceAddress> {
     retry(RETRY_PERIOD, || read_response(address)).await
 }
 
-async fn retry<T, F: Future<Output = std::io::Result<T>>>(
+async fn retry<T, F: Future<Output = io::Result<T>>>(
     period: Duration,
     attempt: impl Fn() -> F,
-) -> Result<T, String> {
+) -> io::Result<T> {
     let deadline = Instant::now() + period;
-    let mut last = String::new();
+    let no_response = || io::Error::new(io::ErrorKind::TimedOut, "no response");
+    let mut last = no_response();
     while Instant::now() < deadline {
         match timeout(ATTEMPT_TIMEOUT, attempt()).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => {
-                last = error.to_string();
+                last = error;
                 sleep(POLL_INTERVAL).await;
             }
-            Err(_) => last = "no response".to_string(),
+            Err(_) => last = no_response(),
         }
     }
     Err(last)
 }
 
-async fn read_response(address: SocketAddr) -> std::io::Result<SourceAddress> {
+async fn read_response(address: SocketAddr) -> io::Result<SourceAddress> {
     let mut stream = TcpStream::connect(address).await?;
     let sent = stream.local_addr()?.ip();
     let mut text = String::new();
@@ -221,9 +228,9 @@ async fn read_response(address: SocketAddr) -> std::io::Result<SourceAddress> {
     match text.split_once('\n') {
         Some((seen, rest)) if rest.len() == PADDING_BYTES => Ok(SourceAddress {
             sent,
-            seen: seen.parse().map_err(std::io::Error::other)?,
+            seen: seen.parse().map_err(io::Error::other)?,
         }),
-        _ => Err(std::io::ErrorKind::UnexpectedEof.into()),
+        _ => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }
 

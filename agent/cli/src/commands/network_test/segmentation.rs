@@ -31,9 +31,9 @@ pub enum Form {
 }
 
 /// Returns whether every large packet is lost, and no single segment. `is_lost` sends the bytes once.
-pub async fn loses_large_packets<F: Future<Output = Result<bool, String>>>(
+pub async fn loses_large_packets<F: Future<Output = io::Result<bool>>>(
     is_lost: impl Fn(Form) -> F,
-) -> Result<bool, String> {
+) -> io::Result<bool> {
     for _ in 0..ROUNDS {
         if !is_lost(Form::Large).await? || is_lost(Form::Segments).await? {
             return Ok(false);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::bail;
 use skep_client::docker_api;
 use skep_model::policy::{ISOLATE_LABEL, PROXY_LABEL};
 use skep_model::*;
@@ -50,8 +51,8 @@ pub fn attachments(cx: &mut Context) -> Vec<NetworkAttachmentConfig> {
             if !name.is_empty() && !attachment.aliases.contains(name) {
                 attachment.aliases.push(name.clone());
             }
-            if let Err(text) = require(cx, network) {
-                cx.report.error(format!("networks.{key}: {text}"));
+            if let Err(error) = require(cx, network) {
+                cx.report.error(format!("networks.{key}: {error}"));
             }
         }
         attachments.push(attachment);
@@ -73,11 +74,11 @@ fn mode_advice(mode: &str) -> &'static str {
 }
 
 /// Adds the network to the stack, unless the swarm has it.
-fn require(cx: &mut Context, network: &project::Network) -> Result<(), String> {
+fn require(cx: &mut Context, network: &project::Network) -> anyhow::Result<()> {
     let name = &network.name;
     let found = cx.swarm.networks.iter().filter(|found| found.name == *name);
     match (found.max_by_key(|found| found.scope == "swarm"), network.external) {
-        (Some(found), _) if found.scope != "swarm" => Err(format!(
+        (Some(found), _) if found.scope != "swarm" => bail!(
             "{name} is a local network of {}. Remove it, for example with 'docker compose down'{}",
             cx.swarm.node,
             if network.external {
@@ -85,13 +86,13 @@ fn require(cx: &mut Context, network: &project::Network) -> Result<(), String> {
             } else {
                 ""
             }
-        )),
+        ),
         (Some(_), true) => Ok(()),
         (Some(found), false) => match changed_option(found, &request(cx, network)?) {
-            Some(option) => Err(format!(
+            Some(option) => bail!(
                 "{name} exists, and its {option} cannot change. Rename the network. \
                 Removing the stack also works, but its anonymous volumes then start empty"
-            )),
+            ),
             None => {
                 if network.attachable && !found.attachable {
                     cx.stack.attachable_networks.insert(name.clone());
@@ -99,9 +100,7 @@ fn require(cx: &mut Context, network: &project::Network) -> Result<(), String> {
                 check_isolation(found, &network.labels)
             }
         },
-        (None, true) => Err(format!(
-            "run 'docker network create --driver overlay {name}' first"
-        )),
+        (None, true) => bail!("run 'docker network create --driver overlay {name}' first"),
         (None, false) => {
             let request = request(cx, network)?;
             if !cx.stack.new_networks.iter().any(|new| new.name == *name) {
@@ -112,19 +111,17 @@ fn require(cx: &mut Context, network: &project::Network) -> Result<(), String> {
     }
 }
 
-fn request(cx: &Context, network: &project::Network) -> Result<NetworkRequest, String> {
+fn request(cx: &Context, network: &project::Network) -> anyhow::Result<NetworkRequest> {
     if !matches!(network.driver.as_str(), "" | "bridge" | OVERLAY) {
-        return Err(format!(
+        bail!(
             "create a {} network with 'docker network create --scope swarm', and mark it as external",
             network.driver
-        ));
+        );
     }
     // Refuse bridge options instead of ignoring them, because some of them restrict access.
     let mut options = network.driver_opts.keys();
     if let Some(option) = options.find(|key| key.starts_with("com.docker.network.bridge.")) {
-        return Err(format!(
-            "the network becomes an overlay: remove the option {option}"
-        ));
+        bail!("the network becomes an overlay: remove the option {option}");
     }
     let subnets = network.ipam.config.iter().map(|subnet| IpamConfig {
         subnet: subnet.subnet.clone(),
@@ -170,7 +167,7 @@ fn changed_option(found: &docker_api::Network, request: &NetworkRequest) -> Opti
 
 /// Fails if the network's isolation differs from the Compose file's. Compares only the labels that the file
 /// sets, so that other settings from `skep net isolate` are kept.
-fn check_isolation(found: &docker_api::Network, labels: &Labels) -> Result<(), String> {
+fn check_isolation(found: &docker_api::Network, labels: &Labels) -> anyhow::Result<()> {
     let live = found.labels.clone().unwrap_or_default();
     let live_mode = live.get(ISOLATE_LABEL).map_or("false", String::as_str);
     let mode = match labels.get(ISOLATE_LABEL) {
@@ -200,9 +197,7 @@ fn check_isolation(found: &docker_api::Network, labels: &Labels) -> Result<(), S
         "audit" => format!("skep net isolate on {name} --audit{options}"),
         _ => format!("skep net isolate on {name}{options}"),
     };
-    Err(format!(
-        "{name} exists, and its isolation differs from the file. Run '{command}'"
-    ))
+    bail!("{name} exists, and its isolation differs from the file. Run '{command}'")
 }
 
 fn proxies(labels: &Labels) -> Option<BTreeSet<&str>> {

@@ -9,6 +9,7 @@ mod node;
 
 use std::collections::BTreeSet;
 
+use anyhow::anyhow;
 use skep_model::PublishMode;
 use skep_orchestrator::labels;
 use skep_orchestrator::placement_labels::{
@@ -34,15 +35,15 @@ pub fn place(stack: &mut Stack, swarm: &Swarm, is_remote: bool, report: &mut Rep
                         let is_inspected = !is_remote && host.node == swarm.node;
                         warn_about_missing_paths(&group, &host.node, is_inspected, report);
                     }
-                    if let Err(text) = check_capacity(&group, &choice) {
-                        report.error(text);
+                    if let Err(error) = check_capacity(&group, &choice) {
+                        report.error(error.to_string());
                     }
                     apply(&mut group, &choice, swarm);
                     if choice.host.is_none() && group.is_shared() {
                         label_reservations(&mut group);
                     }
                 }
-                Err(text) => report.error(text),
+                Err(error) => report.error(error.to_string()),
             }
         }
     }
@@ -106,11 +107,11 @@ fn split_if_placed_apart<'a>(group: Group<'a>, swarm: &Swarm, report: &mut Repor
 }
 
 /// Fails if the group's tasks must run on one node, and cannot.
-fn check_capacity(group: &Group, choice: &Choice) -> Result<(), String> {
+fn check_capacity(group: &Group, choice: &Choice) -> anyhow::Result<()> {
     if !group.is_shared() && choice.host.is_none() {
         return Ok(());
     }
-    let conflict = |text: String| Err(format!("{} must run on one node, but {text}", group.names()));
+    let conflict = |text: String| Err(anyhow!("{} must run on one node, but {text}", group.names()));
     let mut taken = BTreeSet::new();
     for member in group.members() {
         let (spec, slots) = (&member.spec, member.needs.slots);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{anyhow, bail};
 use skep_migrate_common::allow_rule::AllowRule;
 use skep_migrate_common::loss::Loss;
 use skep_model::allow_list;
@@ -52,8 +53,8 @@ pub struct Builder<'a> {
 
 impl Builder<'_> {
     /// Validates and applies a change. The error is the reason why it was rejected.
-    pub fn apply(&mut self, change: Change) -> Result<(), String> {
-        check::validate_change(&change).map_err(|refused| refused.message)?;
+    pub fn apply(&mut self, change: Change) -> anyhow::Result<()> {
+        check::validate_change(&change).map_err(|refused| anyhow!(refused.message))?;
         self.now += 1;
         let command = Command {
             now: self.now,
@@ -61,7 +62,7 @@ impl Builder<'_> {
             request_id: None,
         };
         let applied = self.state.apply(self.state.index + 1, &command);
-        applied.rejection.map_or(Ok(()), |refused| Err(refused.message))
+        applied.rejection.map_or(Ok(()), |refused| bail!(refused.message))
     }
 
     pub fn title(&self, id: &str) -> String {

@@ -2,6 +2,7 @@
 //! which tasks have ended permanently. Without it, a database could start on an empty volume, and a finished
 //! job would run again.
 
+use anyhow::bail;
 use ring::digest::{SHA256, digest};
 use skep_migrate_common::loss::Loss;
 use skep_model::id::object_id;
@@ -21,7 +22,7 @@ impl Builder<'_> {
         &mut self,
         service: &OldService,
         pins: &mut Vec<ImportPin>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let spec = &service.spec;
         let mut ended = 0;
         let mut result = Ok(());
@@ -65,12 +66,12 @@ impl Builder<'_> {
     /// Records that the task ran and was stopped, and creates its successor. The successor inherits the node
     /// with the data. The planner cannot be left to create the successor, because it creates none if the
     /// restart policy is `none`.
-    fn record_stopped(&mut self, service: &OldService, task: &OldTask) -> Result<(), String> {
+    fn record_stopped(&mut self, service: &OldService, task: &OldTask) -> anyhow::Result<()> {
         if !self.state.nodes.contains_key(&task.node_id) {
-            return Err(format!(
+            bail!(
                 "the node {} with their data was removed from the swarm",
                 task.node_id
-            ));
+            );
         }
         let stopped = TaskStatus {
             state: TaskState::Shutdown.into(),
@@ -92,7 +93,7 @@ impl Builder<'_> {
         service: &OldService,
         task: &OldTask,
         mut status: TaskStatus,
-    ) -> Result<TaskId, String> {
+    ) -> anyhow::Result<TaskId> {
         // Use a new task id, because the old container still has the old id in its name and labels.
         let id = derive_id(&task.id);
         let create = create_task(service, task, id.clone());
@@ -131,8 +132,8 @@ impl Builder<'_> {
         // cannot be applied: they skip it.
         match self.state.tasks.get(&id) {
             Some(task) if task.ran_at.is_some() => Ok(id),
-            Some(task) => Err(task.status.err.clone()),
-            None => Err(format!("slot {} is taken", task.slot)),
+            Some(task) => bail!("{}", task.status.err),
+            None => bail!("slot {} is taken", task.slot),
         }
     }
 
@@ -148,7 +149,7 @@ impl Builder<'_> {
         }
     }
 
-    fn plan(&mut self, actions: Vec<TaskAction>) -> Result<(), String> {
+    fn plan(&mut self, actions: Vec<TaskAction>) -> anyhow::Result<()> {
         let steps = actions
             .into_iter()
             .map(|action| TaskStep { action: Some(action) });
@@ -157,7 +158,7 @@ impl Builder<'_> {
         }))
     }
 
-    fn report(&mut self, node_id: &NodeId, task_id: &TaskId, status: TaskStatus) -> Result<(), String> {
+    fn report(&mut self, node_id: &NodeId, task_id: &TaskId, status: TaskStatus) -> anyhow::Result<()> {
         let task_id = task_id.clone();
         self.apply(Change::ReportTasks(ReportTasks {
             node_id: node_id.clone(),

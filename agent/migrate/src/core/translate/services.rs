@@ -1,6 +1,7 @@
 //! Creates the migrated services. Each service keeps its published ports, and its previous spec for
 //! rollbacks. A task with local data starts on the node that has the data.
 
+use anyhow::bail;
 use skep_migrate_common::loss::Loss;
 use skep_model::kept_labels::KEEP_AFFINITY_LABEL;
 use skep_model::*;
@@ -17,7 +18,7 @@ impl Builder<'_> {
         services.sort_by_key(|service| &service.spec.name);
         for service in services {
             if let Err(reason) = self.create_service(service) {
-                self.add_loss(Loss::Services, &service.id, &reason);
+                self.add_loss(Loss::Services, &service.id, &reason.to_string());
                 continue;
             }
             let title = self.title(&service.id);
@@ -43,11 +44,11 @@ impl Builder<'_> {
         }
     }
 
-    fn create_service(&mut self, old: &OldService) -> Result<(), String> {
+    fn create_service(&mut self, old: &OldService) -> anyhow::Result<()> {
         let id = old.id.clone();
         let spec = self.translate_spec(&old.spec);
         if let Some(missing) = dependency_ids(&spec).find(|id| !self.exists(id)) {
-            return Err(format!("it needs {}, which is left behind", self.title(missing)));
+            bail!("it needs {}, which is left behind", self.title(missing));
         }
         // Create the service with its old port numbers, then update it to the real spec. The update keeps an
         // allocated port number if the spec does not specify one.

@@ -1,5 +1,6 @@
 //! Determines which node a group needs, and refuses a group that needs two.
 
+use anyhow::bail;
 use skep_model::api::stack::RecordedVolume;
 use skep_orchestrator::state::is_job;
 
@@ -27,7 +28,7 @@ pub struct Choice {
 ///
 /// # Errors
 /// The group needs two nodes, or its constraints exclude the node that it needs.
-pub fn choose(group: &Group, swarm: &Swarm, report: &mut Report) -> Result<Choice, String> {
+pub fn choose(group: &Group, swarm: &Swarm, report: &mut Report) -> anyhow::Result<Choice> {
     let constraints = group.constraints();
     let mut hosts = host_claims(group, swarm);
     let mut unrecorded = unrecorded_claims(group);
@@ -43,11 +44,11 @@ pub fn choose(group: &Group, swarm: &Swarm, report: &mut Report) -> Result<Choic
     if let Some(claim) =
         (hosts.iter().chain(&unrecorded)).find(|claim| !swarm.meets(&claim.node, &constraints))
     {
-        return Err(format!(
+        bail!(
             "{}, but the constraints of {} exclude that node, or it has left the swarm",
             claim.reason,
             group.names()
-        ));
+        );
     }
     if !group.is_unpinned() {
         check_same_node(group, hosts.iter().chain(&recorded))?;
@@ -70,7 +71,7 @@ pub fn choose(group: &Group, swarm: &Swarm, report: &mut Report) -> Result<Choic
     })
 }
 
-fn check_same_node<'a>(group: &Group, mut claims: impl Iterator<Item = &'a Claim>) -> Result<(), String> {
+fn check_same_node<'a>(group: &Group, mut claims: impl Iterator<Item = &'a Claim>) -> anyhow::Result<()> {
     let Some(first) = claims.next() else {
         return Ok(());
     };
@@ -81,13 +82,13 @@ fn check_same_node<'a>(group: &Group, mut claims: impl Iterator<Item = &'a Claim
         true => format!(", because the tasks share {}", group.shared_names()),
         false => String::new(),
     };
-    Err(format!(
+    bail!(
         "{} must run on one node{sharing}. But {}, and {}. \
         Bring the data to one node first: see 'skep volume ls' and 'skep volume move'",
         group.names(),
         first.reason,
         other.reason
-    ))
+    )
 }
 
 /// Returns the claims of the members that use a host. The project's files are on this host. Other paths and
