@@ -222,7 +222,7 @@ async fn poll_list(
     };
     tokio::time::timeout(PROPAGATION_TIMEOUT, listed)
         .await
-        .context("this node has not received it")?
+        .with_context(|| format!("this node has not received the change of floating IP {ip}"))?
 }
 
 async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()> {

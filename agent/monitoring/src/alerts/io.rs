@@ -29,7 +29,7 @@ pub enum PostError {
     Web(#[from] HttpError),
     #[error("build the message")]
     Message(#[from] serde_json::Error),
-    #[error("it returned {status}{}", with_colon(.text))]
+    #[error("the webhook returned {status}{}", with_colon(.text))]
     Refused { status: StatusCode, text: String },
 }
 

@@ -146,7 +146,7 @@ impl Watch {
         match observed == [Some(Some(true)), Some(direct), Some(None), Some(None)] {
             true => Ok(()),
             false => Err(io::Error::other(format!(
-                "its self-test has failed ({observed:?})"
+                "the tracer's self-test has failed ({observed:?})"
             ))),
         }
     }

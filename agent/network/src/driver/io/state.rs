@@ -438,7 +438,7 @@ pub(super) async fn apply(requests: &mpsc::Sender<ApplyRequest>) -> Result<(), D
     let (reply, response) = oneshot::channel();
     requests.send(reply).await.map_err(|_| network_stopped())?;
     let result = timeout(WORK_TIMEOUT, response).await;
-    let result = result.map_err(|_| DriverError::NotApplied(format!("it {TIMED_OUT}")))?;
+    let result = result.map_err(|_| DriverError::NotApplied(format!("the network update {TIMED_OUT}")))?;
     result
         .map_err(|_| network_stopped())?
         .map_err(DriverError::NotApplied)

@@ -129,7 +129,7 @@ pub(crate) fn choose_interface(
     let Some(link) = choose_link(assignment, subnet, snapshot, data_path_address) else {
         return match assignment.interface.as_str() {
             "" => Ok(None),
-            name => Err(format!("it has no interface {name}")),
+            name => Err(format!("interface {name} does not exist")),
         };
     };
     // A running interface with IPv6 has at least a link-local address.
@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(missing.interface, None);
         assert_eq!(
             problems,
-            ["this node cannot hold floating IP 192.168.50.100: it has no interface eth7"]
+            ["this node cannot hold floating IP 192.168.50.100: interface eth7 does not exist"]
         );
     }
 

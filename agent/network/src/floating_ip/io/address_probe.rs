@@ -47,7 +47,9 @@ pub async fn check_new(
     let devices = raw_socket::devices()?;
     let found = interface.and_then(|interface| Some((*devices.get(&interface.index)?, interface)));
     let Some((device, interface)) = found else {
-        return Ok(AddressUse::Unknown("its interface has no link".to_string()));
+        return Ok(AddressUse::Unknown(
+            "the interface for that address has no link".to_string(),
+        ));
     };
     if find_user(address, &interface, &device, &devices).await? == AddressUse::Unused {
         return Ok(AddressUse::Unused);
