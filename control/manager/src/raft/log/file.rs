@@ -56,11 +56,11 @@ fn open_database(path: &Path) -> Result<Database, LogError> {
 /// For tests: a redb backend on the simulated disk.
 #[cfg(test)]
 mod simulated {
-    use std::io::{self, ErrorKind};
+    use std::io::ErrorKind;
     use std::path::Path;
     use std::sync::Arc;
 
-    use redb::{Builder, Database, DatabaseError, StorageBackend};
+    use redb::{BackendError, Builder, Database, DatabaseError, StorageBackend};
     use skep_sim::{SimDisk, SimFile};
 
     pub(super) fn open(
@@ -84,24 +84,24 @@ mod simulated {
     }
 
     impl StorageBackend for Backend {
-        fn len(&self) -> io::Result<u64> {
-            self.0.size()
+        fn len(&self) -> Result<u64, BackendError> {
+            Ok(self.0.size()?)
         }
 
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-            self.0.read(offset, out)
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+            Ok(self.0.read(offset, out)?)
         }
 
-        fn set_len(&self, len: u64) -> io::Result<()> {
-            self.0.set_size(len)
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
+            Ok(self.0.set_size(len)?)
         }
 
-        fn sync_data(&self) -> io::Result<()> {
-            self.0.sync()
+        fn sync_data(&self) -> Result<(), BackendError> {
+            Ok(self.0.sync()?)
         }
 
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-            self.0.write(offset, data)
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+            Ok(self.0.write(offset, data)?)
         }
     }
 }

@@ -204,7 +204,7 @@ impl Shared {
         self.meta::<VoteRecord>(VOTE)?;
         let mut expected = self.purged().map(|id| id.index + 1);
         let log = self.log()?;
-        for row in log.range::<u64>(..).map_err(database_error("scan"))? {
+        for row in log.range(..).map_err(database_error("scan"))? {
             let (key, value) = row.map_err(database_error("scan"))?;
             let index = key.value();
             if expected.is_some_and(|expected| expected != index) {
@@ -283,7 +283,7 @@ impl Shared {
     /// decrypted. Blocking.
     pub(super) fn read_stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         let log = self.log()?;
-        let rows = log.range::<u64>(bounds).map_err(database_error("read entries"))?;
+        let rows = log.range(bounds).map_err(database_error("read entries"))?;
         let mut entries = Vec::new();
         let mut bytes = 0;
         for row in rows {

@@ -164,7 +164,7 @@ fn remove(transaction: &WriteTransaction, range: std::ops::RangeInclusive<u64>) 
     let mut log = transaction
         .open_table(LOG)
         .map_err(database_error("open the log table"))?;
-    log.retain_in::<u64, _>(range, |_, _| false)
+    log.retain_in(range, |_, _| false)
         .map_err(database_error("remove entries"))
 }
 
