@@ -73,7 +73,7 @@ pub mod base64 {
         let text: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
         let data = STANDARD.decode(&text).map_err(|error| {
             let at = match error {
-                DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+                DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol { offset: at, .. } => at,
                 DecodeError::InvalidLength(_) | DecodeError::InvalidPadding => text.len(),
             };
             serde::de::Error::custom(format!("illegal base64 data at input byte {at}"))
