@@ -19,13 +19,16 @@ use crate::setup::Purpose;
 use crate::{advisories, files, setup, step};
 
 /// Runs every check, even after one has failed, and fails if any did. With `is_quick`, runs only the checks
-/// that compile nothing.
-pub fn run(is_quick: bool) -> Result<()> {
+/// that compile nothing. rustdoc runs only `with_rustdoc`, because the gate has no time for it.
+pub fn run(is_quick: bool, with_rustdoc: bool) -> Result<()> {
     let mut results = check_sources();
     if !is_quick {
         setup::run_only(Purpose::LINT, false)?;
         results.push(step::timed("book", book::run));
         results.push(step::timed("clippy", clippy));
+        if with_rustdoc {
+            results.push(step::timed("rustdoc", rustdoc));
+        }
         results.extend(check_dependencies());
     }
     let errors: Vec<String> = results
@@ -61,6 +64,15 @@ fn clippy() -> Result<()> {
         let mut cargo = step::cargo(&["clippy", "--quiet", "--locked", "--workspace", targets]);
         step::run_verbose("cargo clippy", cargo.args(["--", "-D", "warnings"]))
     })
+}
+
+/// Cargo leaves out the eBPF binaries, which need a feature, and each binary that has the name of its library.
+fn rustdoc() -> Result<()> {
+    let mut cargo = step::cargo(&["doc", "--quiet", "--locked", "--workspace", "--keep-going"]);
+    cargo.args(["--no-deps", "--document-private-items"]);
+    // No crate is published, so every reader also sees the private items.
+    cargo.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
+    step::run_verbose("cargo doc", &mut cargo)
 }
 
 fn check_dependencies() -> Vec<Result<()>> {

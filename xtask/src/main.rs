@@ -56,6 +56,9 @@ enum Command {
         /// Only the checks that compile nothing. They take seconds.
         #[arg(long)]
         quick: bool,
+        /// Also builds the documentation of the code, which finds dead links. It takes minutes.
+        #[arg(long, conflicts_with = "quick")]
+        rustdoc: bool,
     },
     /// Refreshes the snapshot of security advisories, and checks the dependencies against it.
     Advisories {
@@ -121,7 +124,7 @@ fn run() -> anyhow::Result<()> {
         Command::RootHelper(options) => root::helper::run(&options),
         Command::BuildEbpf => setup::run_only(&[Purpose::Ebpf], false).and_then(|()| build_ebpf::run()),
         Command::Files { words } => files::run(&words),
-        Command::Lint { quick } => lint::run(quick),
+        Command::Lint { quick, rustdoc } => lint::run(quick, rustdoc),
         Command::Advisories { from } => advisories::refresh(from.as_deref()),
         Command::Package(options) => package::run(&options),
         Command::Release(options) => release::run(&options),
