@@ -88,6 +88,7 @@ pub enum MigrateCommand {
 pub struct SshOptions {
     /// The command that reaches another host as root, with {address} or {name} in the place of the host. For
     /// example: 'ssh admin@{name} sudo' [default: ssh root@{address}]
+    #[expect(rustdoc::broken_intra_doc_links, reason = "the comment is the help text")]
     #[arg(long, value_name = "COMMAND")]
     pub ssh: Option<String>,
 }

@@ -123,7 +123,7 @@ impl RuleKey {
     /// A value of `peer` that matches all public addresses (see [`is_public`]), except the swarm's own.
     pub const INTERNET: u64 = 1;
     /// A value of `peer` that marks a special entry. That entry lists the service's container ports that are
-    /// published in host mode. See [`REPLY_ONLY_MARK`].
+    /// published in host mode. See [`crate::REPLY_ONLY_MARK`].
     pub const HOST_PORTS: u64 = 2;
     /// A value of `peer` that matches the gateway's addresses in overlay networks.
     pub const GATEWAY: u64 = 3;

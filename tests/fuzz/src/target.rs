@@ -63,7 +63,7 @@ struct Fuzzer<'a> {
 }
 
 impl Target {
-    /// Runs the seeds that [`skep_sim::search`] chooses.
+    /// Runs the seeds that [`skep_sim::search()`] chooses.
     ///
     /// # Panics
     /// An input fails. The message has the input, and the command that repeats it.

@@ -1,5 +1,5 @@
 //! Tools for tests that one seed drives: random numbers ([`SeededRng`]), a runner for seeds that keeps totals
-//! ([`search`]), a simulated disk ([`SimDisk`]), and a [`scheduler`] for threads on a simulated clock. Also
+//! ([`search()`]), a simulated disk ([`SimDisk`]), and a [`scheduler`] for threads on a simulated clock. Also
 //! chooses ports for test servers ([`free_address`]). Only tests depend on this crate.
 //! `docs/contributing/testing.md` describes the tests.
 

@@ -67,7 +67,7 @@ pub fn repository_dir() -> PathBuf {
     skep_tests::target_dir().join("package/repository")
 }
 
-/// Replaces [`repository`] with a repository that has only `package`.
+/// Replaces [`repository_dir`] with a repository that has only `package`.
 ///
 /// # Errors
 /// When GnuPG or apt-ftparchive fails.

@@ -1,7 +1,7 @@
 //! The parts of the output of `docker compose config --format json` that a stack supports. `unsupported.rs`
 //! refuses every key that has no field here.
 //!
-//! The keys are those of the Compose Specification (https://compose-spec.io).
+//! The keys are those of the Compose Specification (<https://compose-spec.io>).
 
 use std::collections::BTreeMap;
 

@@ -21,7 +21,7 @@ pub struct ContentsCache {
 }
 
 impl ContentsCache {
-    /// Gives the same result as [`contents`]. Between two calls, `actual` may change only towards the last
+    /// Gives the same result as [`contents()`]. Between two calls, `actual` may change only towards the last
     /// result.
     pub fn contents(
         &mut self,

@@ -54,7 +54,7 @@ pub struct Members<'a> {
     pub services: Vec<&'a ServiceEntry>,
 }
 
-/// Like [`contents`], but only with these members. They must include all local endpoints.
+/// Like [`contents()`], but only with these members. They must include all local endpoints.
 pub fn contents_with(
     tables: &Tables,
     members: &Members<'_>,

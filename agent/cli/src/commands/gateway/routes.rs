@@ -33,6 +33,7 @@ const MIDDLEWARE_PREFIX: &str = "skep.http.middlewares.";
 #[derive(Debug, Args)]
 pub struct TestOptions {
     /// Such as https://shop.example.com/cart
+    #[expect(rustdoc::bare_urls, reason = "the comment is the help text")]
     url: Uri,
     #[arg(long, default_value = "GET")]
     method: Method,

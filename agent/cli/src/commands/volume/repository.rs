@@ -29,6 +29,7 @@ pub struct RepositoryOptions {
     /// the current repository stays
     location: Option<String>,
     /// The S3 server, such as https://s3.example.com [default: Amazon S3]
+    #[expect(rustdoc::bare_urls, reason = "the comment is the help text")]
     #[arg(long, value_name = "URL", requires = "location")]
     endpoint: Option<String>,
     /// The bucket's region
