@@ -1,6 +1,7 @@
 //! The checks of `skep doctor`: pure functions that turn facts into findings. Each file holds its own limits,
 //! texts and remedies.
 //!
+//! - [`closed_mesh`]: whether a firewall closes all published ports. Only the agent runs this check.
 //! - [`docker_rules`]: whether Docker's bridges still have their NAT rules.
 //! - [`engine`]: Docker's version and settings.
 //! - [`host`]: kernel, file systems, disks, time, routes, ports in use, the node's certificate.
@@ -11,6 +12,7 @@
 //! - [`iptables`], [`nft`]: parse a firewall's rules.
 //! - [`report`]: the output.
 
+pub mod closed_mesh;
 pub mod docker_rules;
 pub mod engine;
 pub(crate) mod firewall;

@@ -24,8 +24,8 @@ use crate::{reconciler, session};
 mod anycast;
 mod attachment_state;
 mod attachment_sync;
-mod docker_rules;
 mod engine_description;
+mod firewall_checks;
 mod kept_network;
 mod manager_discovery;
 mod network;
@@ -180,7 +180,11 @@ impl Member {
             self.spawn(health::watch_disks(context.host_context(), move |disk| {
                 reporter.update(|self_report| self_report.full_disk = disk);
             }));
-            self.spawn(docker_rules::run(engine.clone(), channels.reporter()));
+            self.spawn(firewall_checks::run(
+                engine.clone(),
+                channels.desired.subscribe(),
+                channels.reporter(),
+            ));
         } else {
             self.spawn(network::apply_nothing(desired.clone(), channels.applied.clone()));
         }

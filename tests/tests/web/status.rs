@@ -25,6 +25,10 @@ pub const TESTS: &[Test<Fixture>] = &[
         a_second_host_with_a_floating_ip_is_reported,
     ),
     slow(
+        "closed_published_ports_are_reported",
+        closed_published_ports_are_reported,
+    ),
+    slow(
         "flushed_docker_rules_are_reported",
         flushed_docker_rules_are_reported,
     ),
@@ -173,6 +177,32 @@ fn a_second_host_with_a_floating_ip_is_reported(fixture: &Fixture) -> Result<()>
         fixture.node(1).skep(&["floating-ip", "rm", ip(address)])?;
     }
     checked
+}
+
+/// The finding ends with the first open port, although outbound traffic stays closed.
+fn closed_published_ports_are_reported(fixture: &Fixture) -> Result<()> {
+    let nft = |script: &str| fixture.node(3).exec(&["nft", script])?.ok().map(drop);
+    let request = || fixture.fetch(3, "http://unknown.example.com/", &[]);
+    let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
+    nft(
+        "add table inet mine; add chain inet mine forward { type filter hook forward priority 0; policy drop; }",
+    )?;
+    let check = || {
+        let text = "closes all ports of the routing mesh on this node: the policy of chain forward";
+        wait_for_fault(fixture.node(1), text)?;
+        ensure!(request().is_err(), "the port is open");
+        let nodes = fixture.docker(&["node", "ls", "--format", "{{.Status}}"])?;
+        ensure!(nodes.lines().all(|status| status == "Ready"), "{nodes}");
+        let open =
+            || nft("add rule inet mine forward oifname docker_gwbridge ct status dnat tcp dport 80 accept");
+        check_fault_among_others(fixture.node(3), text, Repair::AdviceThen(&open))?;
+        request()?;
+        let after = swarm::containers(&fixture.cluster, "skep-gateway")?;
+        ensure!(after == gateways, "{gateways:?} became {after:?}");
+        Ok(())
+    };
+    let checked: Result<()> = check();
+    checked.and(nft("delete table inet mine"))
 }
 
 fn flushed_docker_rules_are_reported(fixture: &Fixture) -> Result<()> {

@@ -52,7 +52,8 @@ pub fn check_gwbridge(ruleset: &Value) -> Option<Finding> {
     Some(Finding::warning(FindingId::GwbridgeFiltered, text, remedy))
 }
 
-fn blocking_rule(ruleset: &Value, packet: &Packet<'_>) -> Option<String> {
+/// Returns `None` if the packet may pass, or if the routing mesh bypasses the firewall.
+pub fn blocking_rule(ruleset: &Value, packet: &Packet<'_>) -> Option<String> {
     let mut tables = nft::tables(ruleset, packet);
     if !tables.contains_key(MESH_FILTER_TABLE) {
         return None;

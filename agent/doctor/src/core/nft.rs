@@ -82,7 +82,8 @@ fn verdict(statement: &Value) -> Option<Action> {
     let (kind, value) = statement.as_object()?.iter().next()?;
     let target = || str_field(value, "target").to_string();
     match kind.as_str() {
-        "accept" => Some(Action::Accept),
+        // The program that reads a queue may accept the packet.
+        "accept" | "queue" => Some(Action::Accept),
         "drop" | "reject" => Some(Action::Drop),
         "return" => Some(Action::Return),
         "jump" => Some(Action::Jump(target())),

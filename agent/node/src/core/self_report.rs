@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_doctor::core::docker_rules;
+use skep_doctor::core::{closed_mesh, docker_rules};
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
@@ -46,6 +46,8 @@ pub enum Component {
     Anycast,
     /// Docker's firewall rules are gone.
     DockerRules,
+    /// The host's firewall closes all published ports.
+    ClosedMesh,
     /// Tasks write to volumes in a directory that is no longer Docker's data root.
     DataRoot,
 }
@@ -83,6 +85,7 @@ impl Component {
                     | Id::PeerDuplicate
             ),
             Component::DockerRules => *id == Id::DockerRules,
+            Component::ClosedMesh => *id == Id::FirewallClosed,
             Component::DataRoot => *id == Id::DockerDataRoot,
         }
     }
@@ -106,6 +109,7 @@ impl Component {
                 ),
             )),
             Component::DockerRules => Some((FindingId::DockerRules, docker_rules::advice())),
+            Component::ClosedMesh => Some((FindingId::FirewallClosed, closed_mesh::advice())),
             Component::DataRoot => Some((
                 FindingId::DockerDataRoot,
                 Advice::new(
@@ -354,6 +358,7 @@ mod tests {
             Component::Manager,
             Component::Network,
             Component::Connectivity,
+            Component::ClosedMesh,
         ] {
             assert_eq!(summary(&[(part, "x")]), ("x".to_string(), false), "{part:?}");
         }

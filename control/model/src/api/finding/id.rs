@@ -69,6 +69,7 @@ finding_ids! {
         FirewallForward = "firewall-forward": "A rule drops outbound packets of containers, such as a `drop` policy in `/etc/nftables.conf`.",
         FirewallDns = "firewall-dns": "A rule drops DNS queries of containers to 169.254.1.53.",
         FirewallMesh = "firewall-mesh": "An nftables chain closes the routing mesh, whose new connections [pass this host's firewall](networking.md#docker-user-and-the-routing-mesh).",
+        FirewallClosed = "firewall-closed": "An nftables chain, such as a forward chain with `policy drop`, [closes all published ports](networking.md#docker-user-and-the-routing-mesh) of a node. The node keeps its tasks, and gets new ones. If you closed the ports on purpose, silence the finding.",
         FirewallUnreadable = "firewall-unreadable": "The doctor cannot read the rules.",
         GwbridgeFiltered = "gwbridge-filtered": "Docker's nftables backend filters [`docker_gwbridge`](networking.md#docker_gwbridge). Host ports are closed. So is the routing mesh, if the host has rules of its own. Disconnect all containers from that network.",
         IptablesVariants = "iptables-variants": "Rules exist in both iptables-legacy and iptables-nft.",

@@ -1,10 +1,12 @@
-//! Reports when another program has removed Docker's firewall rules. `agent/doctor/src/io/docker_rules.rs`
-//! has the check.
+//! Reports when another program has removed Docker's firewall rules, or has closed all published ports.
+//! `agent/doctor/src/io/docker_rules.rs` and `agent/doctor/src/io/closed_mesh.rs` have the checks.
 
 use std::time::Duration;
 
 use skep_docker::engine::Engine;
-use skep_doctor::io::docker_rules::find_problem;
+use skep_doctor::io::{closed_mesh, docker_rules};
+use skep_model::desired_state::DesiredState;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::core::self_report::Component;
@@ -16,14 +18,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs until it is dropped.
-pub async fn run(engine: Engine, reporter: SelfReporter) {
-    poll(
-        || find_problem(&engine),
+pub async fn run(engine: Engine, desired: watch::Receiver<DesiredState>, reporter: SelfReporter) {
+    let removed = poll(
+        || docker_rules::find_problem(&engine),
         |problem| {
             reporter.set_problem(Component::DockerRules, problem);
         },
-    )
-    .await;
+    );
+    let closed = poll(
+        || closed_mesh::find_problem(desired.borrow().assignments.clone()),
+        |problem| {
+            reporter.set_problem(Component::ClosedMesh, problem);
+        },
+    );
+    tokio::join!(removed, closed);
 }
 
 async fn poll<F>(check: impl Fn() -> F, report: impl Fn(Option<String>))
@@ -40,7 +48,7 @@ where
         match found {
             Ok(problem) => report(problem),
             // Other checks report an Engine that does not respond, and rules that cannot be read.
-            Err(error) => tracing::debug!(error = format!("{error:#}"), "check Docker's firewall rules"),
+            Err(error) => tracing::debug!(error = format!("{error:#}"), "check the firewall's rules"),
         }
         sleep(POLL_INTERVAL).await;
     }
