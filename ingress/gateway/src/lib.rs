@@ -12,6 +12,7 @@
 //!
 //! - While the agent is down, the gateway serves the last configuration that it received.
 //! - The listening sockets stay open while a worker is replaced.
+//! - A frozen worker is killed only after its successor is ready.
 //! - A client's `X-Forwarded-For` reaches a task only if the client is a trusted proxy.
 //! - A request with an ambiguous length never reaches a task.
 

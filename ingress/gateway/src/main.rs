@@ -40,6 +40,7 @@ fn run(command: &Command) -> anyhow::Result<()> {
             https: HTTPS_PORT,
             program: PROGRAM.into(),
             arguments: ["work", "--log", &log.filter].map(Into::into).to_vec(),
+            max_silence: supervisor::MAX_SILENCE,
         }))?),
         Command::Work(_) => Ok(runtime.block_on(worker::run(worker::Options::default()))?),
     }

@@ -24,6 +24,7 @@ pub const TESTS: &[Test<Fixture>] = &[
         "a_second_host_with_a_floating_ip_is_reported",
         a_second_host_with_a_floating_ip_is_reported,
     ),
+    slow("a_frozen_gateway_recovers", a_frozen_gateway_recovers),
     slow(
         "closed_published_ports_are_reported",
         closed_published_ports_are_reported,
@@ -177,6 +178,34 @@ fn a_second_host_with_a_floating_ip_is_reported(fixture: &Fixture) -> Result<()>
         fixture.node(1).skep(&["floating-ip", "rm", ip(address)])?;
     }
     checked
+}
+
+/// Stops both processes of one gateway.
+fn a_frozen_gateway_recovers(fixture: &Fixture) -> Result<()> {
+    let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
+    let gateway = gateways.first().context("no gateway")?;
+    let node = fixture.node(gateway.node);
+    let stop = format!(
+        "pid={}; kill -STOP $pid $(cat /proc/$pid/task/*/children)",
+        node.engine(&["inspect", "--format", "{{.State.Pid}}", &gateway.id])?
+            .ok()?
+            .trim()
+    );
+    let wait_for_response = || {
+        until("a response of that gateway", DEFAULT_TIMEOUT, || {
+            let reply = fixture.request_as_gateway(gateway, "127.0.0.1:8080")?;
+            ensure!(reply.status == 404, "{}", reply.error);
+            Ok(Some(()))
+        })
+    };
+    wait_for_response()?;
+    node.exec(&["sh", "-ec", &stop])?.ok()?;
+    wait_for_response()?;
+    let log = node.engine(&["logs", &gateway.id])?.stderr;
+    ensure!(log.contains("the worker is frozen"), "{log}");
+    let after = swarm::containers(&fixture.cluster, "skep-gateway")?;
+    ensure!(after == gateways, "{gateways:?} became {after:?}");
+    Ok(())
 }
 
 /// The finding ends with the first open port, although outbound traffic stays closed.

@@ -3,8 +3,8 @@
 //!
 //! The worker's standard input is a Unix socket. The supervisor sends one message on it, with the listening
 //! sockets attached (SCM_RIGHTS). The message has one letter per socket: `h` for HTTP, `s` for HTTPS. The
-//! worker sends `r` as soon as it is accepting connections. An old supervisor may start a newer worker, so
-//! this protocol must not change.
+//! worker sends `r` as soon as it is accepting connections, and repeats it as its heartbeat. An old
+//! supervisor may start a newer worker, so this protocol must not change.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

@@ -1,6 +1,9 @@
 //! PID 1 of the gateway's container. It opens the listening sockets and keeps a worker process running to
 //! serve them. The sockets stay open while a worker is replaced, so no client sees "connection refused"
 //! during a crash or an upgrade.
+//!
+//! The supervisor also replaces a frozen worker, which it detects by missing heartbeats. Docker's health check
+//! is not used: it would delay each start, start a process for each check, and close the sockets.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,8 +15,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigEvent, SigevNotify, Signal, kill};
+use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::time::ClockId;
 use nix::unistd::Pid;
 use socket2::{Domain, Socket, Type};
 use tokio::io::AsyncReadExt;
@@ -26,6 +31,10 @@ use super::socket_handover::{self, Listener, MAX_FDS, Protocol, READY};
 /// The maximum number of connections that wait to be accepted, per socket.
 const BACKLOG: i32 = 4096;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The default of [`Options::max_silence`]. It is long enough for an overloaded host.
+pub const MAX_SILENCE: Duration = Duration::from_secs(20);
+/// How long the supervisor stays stopped after a SIGSTOP.
+const RESUME_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -36,6 +45,8 @@ pub struct Options {
     /// worker from the new file takes over.
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
+    /// A worker that sends no heartbeat for this long is replaced.
+    pub max_silence: Duration,
 }
 
 /// How long connections are still accepted after the shutdown signal. The signal arrives once all nodes have
@@ -48,6 +59,8 @@ pub enum Error {
     Bind { port: u16, source: io::Error },
     #[error("signals cannot be received")]
     Signals(#[source] io::Error),
+    #[error("the supervisor's timer cannot be set")]
+    Timer(#[source] nix::Error),
 }
 
 /// The file metadata that identifies a version of the worker's executable.
@@ -65,6 +78,8 @@ struct Worker {
     start: Instant,
     version: Option<Version>,
     channel: tokio::net::UnixStream,
+    /// The time since the last heartbeat. `None` before the first, while the worker waits for the agent.
+    silence: Option<Duration>,
 }
 
 /// Tracks the workers: the current one, its successor that is still starting, and old ones that are draining
@@ -91,6 +106,12 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
     let mut child_exited = signal(SignalKind::child()).map_err(Error::Signals)?;
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // Nothing else watches the supervisor. If it is stopped, this timer expires, and the kernel resumes it.
+    let resume = SigEvent::new(SigevNotify::SigevSignal {
+        signal: Signal::SIGCONT,
+        si_value: 0,
+    });
+    let mut resume = Timer::new(ClockId::CLOCK_MONOTONIC, resume).map_err(Error::Timer)?;
     let listeners = bind(options.http, options.https)?;
     let mut supervisor = Supervisor {
         options,
@@ -101,8 +122,15 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
         broken: None,
     };
     loop {
+        let expiration = Expiration::OneShot(RESUME_DELAY.into());
+        resume
+            .set(expiration, TimerSetTimeFlags::empty())
+            .map_err(Error::Timer)?;
         tokio::select! {
-            _ = ticker.tick() => supervisor.reconcile(),
+            _ = ticker.tick() => {
+                supervisor.current.iter_mut().for_each(Worker::read_heartbeats);
+                supervisor.reconcile();
+            }
             _ = child_exited.recv() => supervisor.reap(),
             is_ready = wait_until_ready(&mut supervisor.next) => supervisor.switch(is_ready),
             _ = terminate.recv() => break,
@@ -129,7 +157,7 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
 }
 
 impl Supervisor {
-    /// Starts a worker if there is none, or if the program was replaced.
+    /// Starts a worker if there is none, if it is frozen, or if the program was replaced.
     fn reconcile(&mut self) {
         let version = version(&self.options.program);
         if self.next.is_some() || version.is_none() {
@@ -137,6 +165,10 @@ impl Supervisor {
         }
         match &self.current {
             None => self.current = self.start(version),
+            Some(current) if current.is_frozen(self.options.max_silence) => {
+                warn!("the worker is frozen; a new worker gets ready");
+                self.next = self.start(version);
+            }
             Some(current) if current.version != version && self.broken != version => {
                 info!("the program was replaced; a new worker gets ready");
                 self.next = self.start(version);
@@ -160,7 +192,14 @@ impl Supervisor {
         if is_ready {
             info!("the new worker has taken over");
             let previous = self.current.replace(next);
-            previous.iter().for_each(Worker::drain);
+            // A frozen worker is killed only now. It may still serve some clients, and its successor cannot
+            // start while the agent is down.
+            match &previous {
+                Some(worker) if worker.is_frozen(self.options.max_silence) => {
+                    worker.send_signal(Signal::SIGKILL)
+                }
+                other => other.iter().for_each(Worker::drain),
+            }
             self.draining.extend(previous);
         } else {
             self.mark_broken(&next);
@@ -199,6 +238,20 @@ impl Supervisor {
 }
 
 impl Worker {
+    /// Runs at each periodic check. The silence is counted in checks, and not by the clock, so that a pause of
+    /// the whole container or host does not count.
+    fn read_heartbeats(&mut self) {
+        self.silence = match self.channel.try_read(&mut [0; 64]) {
+            Ok(1..) => Some(Duration::ZERO),
+            // `reap` handles a worker that has closed the channel by exiting.
+            Ok(0) | Err(_) => self.silence.map(|silence| silence + POLL_INTERVAL),
+        };
+    }
+
+    fn is_frozen(&self, max_silence: Duration) -> bool {
+        self.silence.is_some_and(|silence| silence >= max_silence)
+    }
+
     /// Signals the worker to accept no more connections, and to exit after its last connection.
     fn drain(&self) {
         self.send_signal(Signal::SIGTERM);
@@ -239,6 +292,7 @@ fn start(
         start: Instant::now(),
         version,
         channel,
+        silence: None,
     })
 }
 

@@ -16,6 +16,7 @@ use parking_lot::RwLock;
 use skep_common::chain;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -46,6 +47,7 @@ const SHUTDOWN_ACCEPT_PERIOD: Duration = Duration::from_secs(1);
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
 /// The timeout for sending the final report to the agent.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -105,7 +107,8 @@ pub async fn run(options: Options) -> Result<(), Error> {
     channel
         .set_nonblocking(true)
         .map_err(failed("talking to the supervisor"))?;
-    let mut channel = UnixStream::from_std(channel).map_err(failed("talking to the supervisor"))?;
+    let channel = UnixStream::from_std(channel).map_err(failed("talking to the supervisor"))?;
+    let (mut channel, mut to_supervisor) = channel.into_split();
 
     let host = nix::unistd::gethostname()
         .unwrap_or_default()
@@ -143,12 +146,14 @@ pub async fn run(options: Options) -> Result<(), Error> {
         _ = interrupt.recv() => return Ok(()),
     }
     let (replace, replaced) = watch::channel(false);
-    let threads = spawn_threads(&gateway, listeners, &replaced)?;
+    let mut heartbeats = Vec::new();
+    let threads = spawn_threads(&gateway, listeners, &replaced, &mut heartbeats)?;
     info!("taking connections with {} threads", threads.len());
-    channel
+    to_supervisor
         .write_all(&[READY])
         .await
         .map_err(failed("notifying the supervisor"))?;
+    tokio::spawn(send_heartbeats(heartbeats, to_supervisor));
 
     tokio::select! {
         _ = terminate.recv() => drop(replace.send_replace(true)),
@@ -187,17 +192,30 @@ async fn flush_counters(reports: &mpsc::Sender<feed::FlushRequest>) {
     }
 }
 
+/// Sends a heartbeat each time that all threads have sent theirs. Returns if a thread or the supervisor has
+/// ended.
+async fn send_heartbeats(mut threads: Vec<mpsc::Receiver<()>>, mut supervisor: OwnedWriteHalf) -> Option<()> {
+    loop {
+        for thread in &mut threads {
+            thread.recv().await?;
+        }
+        supervisor.write_all(&[READY]).await.ok()?;
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+    }
+}
+
 /// Waits for the supervisor to exit. The supervisor sends nothing after the sockets.
-async fn supervisor_exited(channel: &mut UnixStream) {
+async fn supervisor_exited(channel: &mut OwnedReadHalf) {
     channel.read_u8().await.ok();
 }
 
 /// Starts one thread per pair of HTTP and HTTPS sockets. The supervisor creates one pair per core. Returns a
-/// shutdown sender for each thread.
+/// shutdown sender for each thread, and adds the receiver of its heartbeats to `heartbeats`.
 fn spawn_threads(
     gateway: &Arc<Gateway>,
     listeners: Vec<Listener>,
     replaced: &watch::Receiver<bool>,
+    heartbeats: &mut Vec<mpsc::Receiver<()>>,
 ) -> Result<Vec<watch::Sender<bool>>, Error> {
     let (plain, tls): (Vec<_>, Vec<_>) = listeners
         .into_iter()
@@ -216,6 +234,8 @@ fn spawn_threads(
     let mut threads = Vec::new();
     for group in groups {
         let (close, closing) = watch::channel(false);
+        let (heartbeat, receiver) = mpsc::channel(1);
+        heartbeats.push(receiver);
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(failed("starting a runtime"))?;
         let gateway = gateway.clone();
@@ -234,6 +254,9 @@ fn spawn_threads(
                         Err(error) => tracing::error!(error = %chain(&error), "a socket cannot be used"),
                     }
                 }
+                // The runtime polls this future between batches of tasks, however many of them wait. So a busy
+                // thread sends heartbeats, and a blocked one does not.
+                while heartbeat.send(()).await.is_ok() {}
                 // The thread runs until the process exits.
                 std::future::pending::<()>().await;
             });
@@ -283,6 +306,25 @@ mod tests {
     use std::net::TcpStream;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_blocked_thread_stops_the_heartbeats() {
+        let (ours, mut supervisor) = UnixStream::pair().unwrap();
+        let (_reader, writer) = ours.into_split();
+        writer.writable().await.unwrap();
+        // The first thread gets further than the second.
+        let threads = [5, 2].map(|count| {
+            let (sender, receiver) = mpsc::channel(count);
+            (0..count).for_each(|_| sender.try_send(()).unwrap());
+            (sender, receiver)
+        });
+        let (_senders, receivers): (Vec<_>, Vec<_>) = threads.into_iter().unzip();
+        let sending = tokio::time::timeout(HEARTBEAT_INTERVAL * 10, send_heartbeats(receivers, writer));
+        assert!(sending.await.is_err());
+        let mut received = Vec::new();
+        supervisor.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, [READY; 2]);
+    }
 
     #[test]
     fn connections_inherit_the_settings_of_their_socket() {

@@ -36,6 +36,7 @@ pub struct Config {
     pub max_wait: Option<u64>,
     /// Replaces the container's memory limit, in bytes.
     pub memory: Option<u64>,
+    pub max_silence: Duration,
 }
 
 pub struct Fixture {
@@ -59,6 +60,7 @@ impl Config {
             connections: 1000,
             max_wait: None,
             memory: None,
+            max_silence: supervisor::MAX_SILENCE,
         }
     }
 
@@ -75,6 +77,7 @@ impl Config {
             https: self.https,
             program: self.dir.join("program"),
             arguments: arguments.map(Into::into).into(),
+            max_silence: self.max_silence,
         }
     }
 
@@ -160,6 +163,10 @@ impl Fixture {
         ("127.0.0.1", self.config.https)
     }
 
+    pub fn supervisor(&self) -> Pid {
+        Pid::from_raw(self.supervisor.id().cast_signed())
+    }
+
     /// Process ids of its workers, oldest first.
     pub fn workers(&self) -> Vec<Pid> {
         let supervisor = self.supervisor.id();
@@ -206,7 +213,7 @@ impl Fixture {
 
     /// Stops the gateway, as `docker stop` does, and waits for its exit.
     pub async fn stop(&mut self) {
-        kill(Pid::from_raw(self.supervisor.id().cast_signed()), Signal::SIGTERM).unwrap();
+        kill(self.supervisor(), Signal::SIGTERM).unwrap();
         until(|| self.supervisor.try_wait().unwrap().is_some()).await;
     }
 }

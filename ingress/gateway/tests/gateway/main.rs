@@ -13,6 +13,7 @@ mod counters;
 mod deny_list;
 mod fairness;
 mod fixture;
+mod frozen;
 mod labels;
 mod load_balancing;
 mod middlewares;
