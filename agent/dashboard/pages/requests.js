@@ -16,14 +16,14 @@ export function Requests({ service }) {
   const { since, step, services } = live.requests;
   const steps = services.get(service.name) || [];
   if (service.hosts.length === 0 && steps.length === 0) return null;
-  const { requests, errors } = total(steps);
+  const { requests, errors, unanswered } = total(steps);
   const top = Math.max(0, ...steps.map((one) => one.requests));
-  const bars = (field) => steps.map((one, at) => (one[field] > 0 ? `M${at + 0.1},${HEIGHT}v${-Math.max(2, (HEIGHT * one[field]) / top)}h0.8V${HEIGHT}` : "")).join("");
+  const bars = (count) => steps.map((one, at) => (count(one) > 0 ? `M${at + 0.1},${HEIGHT}v${-Math.max(2, (HEIGHT * count(one)) / top)}h0.8V${HEIGHT}` : "")).join("");
   return html`<figure class="requests">
-    <figcaption><span><b>${counted(requests, "request")}</b>, <b class=${errors > 0 ? "bad" : ""}>${counted(errors, "error")}</b> (5xx) since ${clock(since)}</span>
+    <figcaption><span><b>${counted(requests, "request")}</b>, <b class=${errors > 0 ? "bad" : ""}>${counted(errors, "error")}</b> (5xx), <b class=${unanswered > 0 ? "bad" : ""}>${counted(unanswered, "unanswered request")}</b> since ${clock(since)}</span>
       ${top > 0 && html`<span>peak ${short((1000 * top) / step)}/s</span>`}</figcaption>
     <svg viewBox="0 0 ${STEP_COUNT} ${HEIGHT}" preserveAspectRatio="none" role="img" aria-label="Requests and errors over time">
-      <path class="all" d=${bars("requests")} /><path class="errors" d=${bars("errors")} />
+      <path class="all" d=${bars((one) => one.requests)} /><path class="errors" d=${bars((one) => one.errors + one.unanswered)} />
     </svg>
     <p class="axis">${[0, 0.5, 1].map((part) => html`<span>${clock(since + part * step * STEP_COUNT)}</span>`)}</p>
   </figure>`;

@@ -27,6 +27,8 @@ pub struct RequestCounts {
     pub requests: u64,
     /// The requests that got a 5xx status.
     pub errors: u64,
+    /// The requests whose client gave up waiting for a task.
+    pub unanswered: u64,
 }
 
 /// The resource usage of a host. Sizes are in bytes, times in nanoseconds.

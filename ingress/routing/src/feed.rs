@@ -161,6 +161,8 @@ pub struct RouterCounts {
 pub struct Counts {
     /// The number of responses, by the first digit of the status (1 to 5).
     pub responses: [u64; 5],
+    /// The number of requests whose client gave up waiting for a task. They also count as status 499.
+    pub unanswered: u64,
     /// A histogram of the time until the response ends. It has the buckets of [`DURATION_BUCKETS`] and an
     /// overflow bucket. Upgraded connections (WebSocket) are not counted.
     pub durations: [u64; DURATION_BUCKETS.len() + 1],
@@ -179,6 +181,7 @@ impl Counts {
         for (counter, number) in counters.zip(others) {
             *counter = counter.saturating_add(*number);
         }
+        self.unanswered = self.unanswered.saturating_add(other.unanswered);
         self.microseconds = self.microseconds.saturating_add(other.microseconds);
         self.received = self.received.saturating_add(other.received);
         self.sent = self.sent.saturating_add(other.sent);

@@ -14,6 +14,7 @@ use crate::feed::{Counts, DURATION_BUCKETS, RouterCounts};
 #[derive(Debug, Default)]
 pub struct Meter {
     responses: [AtomicU64; 5],
+    unanswered: AtomicU64,
     durations: [AtomicU64; DURATION_BUCKETS.len() + 1],
     microseconds: AtomicU64,
     received: AtomicU64,
@@ -57,6 +58,11 @@ impl Meter {
         add(&self.sent, sent);
     }
 
+    /// Records that a counted request got no response from its task.
+    pub fn add_unanswered(&self) {
+        self.unanswered.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Returns the counts since the last call, or `None` if all are zero.
     fn take(&self) -> Option<Counts> {
         let take = |counter: &AtomicU64| match counter.load(Ordering::Relaxed) {
@@ -65,6 +71,7 @@ impl Meter {
         };
         let counts = Counts {
             responses: self.responses.each_ref().map(take),
+            unanswered: take(&self.unanswered),
             durations: self.durations.each_ref().map(take),
             microseconds: take(&self.microseconds),
             received: take(&self.received),

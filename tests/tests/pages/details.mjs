@@ -152,7 +152,7 @@ async function colours({ manager, page, open, folder }) {
 }
 
 async function requests({ manager, page, open, folder, wrong }) {
-  const totals = (requests, errors) => ({ requests, errors });
+  const totals = (requests, errors, unanswered = 0) => ({ requests, errors, unanswered });
   const tell = (requests) => manager.tell("load", { requests });
   await page.clock.setFixedTime(AT);
   await open("/view/services/blog");
@@ -170,8 +170,8 @@ async function requests({ manager, page, open, folder, wrong }) {
   resume();
   await page.getByText("The connection is lost").waitFor({ state: "detached" });
   await page.clock.setFixedTime(AT + 300_000);
-  tell({ "late/blog": totals(900, 300), "n0/blog": totals(100, 0) });
-  await page.getByText("2,000 requests, 300 errors").waitFor();
+  tell({ "late/blog": totals(900, 300), "n0/blog": totals(100, 0, 40) });
+  await page.getByText("2,000 requests, 300 errors (5xx), 40 unanswered requests").waitFor();
   assert.deepEqual(await page.locator(".requests .axis span").allTextContents(), ["12:00:00", "12:04:00", "12:08:00"]);
   await page.screenshot({ path: `${folder}/requests.png` });
   await open("/view/services/shop_db");

@@ -3,10 +3,13 @@
 /** The length of the time axis, in steps. When it is full, the steps double in length. */
 export const STEP_COUNT = 60;
 const FIRST_STEP_MS = 4000;
+const FIELDS = ["requests", "errors", "unanswered"];
+
+const countsOf = (count) => Object.fromEntries(FIELDS.map((field) => [field, count(field)]));
 
 /**
  * `counters` has the last totals by `NODE_ID/SERVICE_NAME`, `nodes` the time of each node's last totals, and
- * `services` the `requests` and `errors` of each step, by name. Times are in Unix milliseconds.
+ * `services` the counts of each step, by name. Times are in Unix milliseconds.
  */
 export const newHistory = (since) => ({ since, step: FIRST_STEP_MS, counters: new Map(), nodes: new Map(), services: new Map() });
 
@@ -22,8 +25,8 @@ export function record(history, at, changes, nodes) {
     // A node's first totals are from before the page was opened.
     if (!history.nodes.has(node)) continue;
     // An agent that has restarted counts from zero.
-    const base = old && old.requests <= now.requests && old.errors <= now.errors ? old : { requests: 0, errors: 0 };
-    spread(history, service, history.nodes.get(node), at, { requests: now.requests - base.requests, errors: now.errors - base.errors });
+    const base = old && FIELDS.every((field) => old[field] <= now[field]) ? old : total([]);
+    spread(history, service, history.nodes.get(node), at, countsOf((field) => now[field] - base[field]));
   }
   const counted = Object.keys(changes).map((key) => key.split("/")[0]);
   for (const node of [...nodes, ...counted]) history.nodes.set(node, at);
@@ -36,8 +39,7 @@ function spread(history, service, from, to, counts) {
   const [start, end] = [Math.min(from, to - 1), to].map((time) => Math.max(0, time - history.since) / history.step);
   steps.forEach((step, at) => {
     const share = end > start ? Math.max(0, Math.min(end, at + 1) - Math.max(start, at)) / (end - start) : Number(at === 0);
-    step.requests += counts.requests * share;
-    step.errors += counts.errors * share;
+    for (const field of FIELDS) step[field] += counts[field] * share;
   });
 }
 
@@ -53,5 +55,4 @@ function compress(history) {
 
 const emptySteps = () => Array.from({ length: STEP_COUNT }, () => total([]));
 
-export const total = (steps) =>
-  steps.reduce((sum, step) => ({ requests: sum.requests + step.requests, errors: sum.errors + step.errors }), { requests: 0, errors: 0 });
+export const total = (steps) => countsOf((field) => steps.reduce((sum, step) => sum + step[field], 0));

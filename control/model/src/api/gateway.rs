@@ -72,6 +72,8 @@ pub struct RouterStats {
     pub requests_per_second: f64,
     /// Fraction (0 to 1) of responses with a 5xx status.
     pub errors: f64,
+    /// Fraction (0 to 1) of requests whose client gave up waiting for a task.
+    pub unanswered: f64,
     /// Median request duration in seconds. `None` if there was no request.
     pub p50: Option<f64>,
     /// 99th percentile of the request duration, in seconds.

@@ -1,10 +1,14 @@
 //! Tests that the gateway counts each request exactly once, under the right router, in its reports to the
 //! agent.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use skep_routing::feed::Counts;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
 use crate::backend::{Task, feed};
 use crate::client::{fetch, http2, request};
@@ -64,4 +68,23 @@ async fn requests_are_counted_once_across_workers() {
         (durations.iter().sum::<u64>(), received, counted["web"].sent),
         (13, 70_000, sent)
     );
+}
+
+#[tokio::test]
+async fn request_is_unanswered_if_its_client_gives_up() {
+    let task = Task::new("a").await;
+    let mut fixture = Fixture::new(feed(&[&task])).await;
+    let mut client = TcpStream::connect(fixture.http()).await.unwrap();
+    let silent = b"GET /silent HTTP/1.1\r\nHost: web.test\r\n\r\n";
+    client.write_all(silent).await.unwrap();
+    // Neither a slow response counts, nor one that the client leaves after its start.
+    let mut events = fetch(fixture.http(), request("GET", "/events")).await;
+    events.frame().await.unwrap().unwrap();
+    get(&fixture, "/late/1000").await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    drop((client, events));
+    fixture.stop().await;
+
+    let counts = &fixture.counted().await["web"];
+    assert_eq!((counts.responses, counts.unanswered), ([0, 2, 0, 1, 0], 1));
 }

@@ -18,7 +18,7 @@ const PROMETHEUS: &str = "http://127.0.0.1:19091";
 /// The metrics for events that do not happen in this swarm.
 const EMPTY: [&str; 7] = [
     "Requests through the gateway",
-    "Server error responses (5xx)",
+    "Server errors (5xx) and unanswered requests",
     "Request duration (p99)",
     "Certificates expire in",
     "Dropped packets",

@@ -25,6 +25,7 @@ fn format_stats(rows: Vec<RouterStats>) -> String {
         "REQUESTS",
         "PER SECOND",
         "ERRORS",
+        "UNANSWERED",
         "HALF WITHIN",
         "99% WITHIN",
         "RECEIVED",
@@ -38,6 +39,7 @@ fn format_stats(rows: Vec<RouterStats>) -> String {
             row.requests.to_string(),
             format!("{:.1}", row.requests_per_second),
             format!("{:.1}%", row.errors * 100.0),
+            format!("{:.1}%", row.unanswered * 100.0),
             format_duration(row.p50),
             format_duration(row.p99),
             format_size(row.received_bytes),
@@ -77,7 +79,7 @@ mod tests {
 
     #[test]
     fn numbers_have_units() {
-        let row = json!({"service": "shop", "router": "web", "requests": 90, "requests_per_second": 1.5, "errors": 0.02, "p50": 0.0015, "p99": 2.25, "sent_bytes": 1_234_567});
+        let row = json!({"service": "shop", "router": "web", "requests": 90, "requests_per_second": 1.5, "errors": 0.02, "unanswered": 0.5, "p50": 0.0015, "p99": 2.25, "sent_bytes": 1_234_567});
         let text = format_stats(from_json(json!([row, {"requests": 1}])));
         let words: Vec<Vec<&str>> = text
             .lines()
@@ -91,7 +93,7 @@ mod tests {
         assert_eq!(
             words[1],
             [
-                "shop", "web", "90", "1.5", "2.0%", "1.5 ms", "2.2 s", "0 B", "1.2 MB"
+                "shop", "web", "90", "1.5", "2.0%", "50.0%", "1.5 ms", "2.2 s", "0 B", "1.2 MB"
             ]
         );
         assert_eq!(words[2][..4], ["-", "-", "1", "0.0"]);

@@ -87,6 +87,8 @@ views! {
         requests_per_second: f64,
         /// The fraction of responses with a 5xx status, from 0 to 1.
         errors: f64,
+        /// The fraction of requests whose client gave up waiting for a task, from 0 to 1.
+        unanswered: f64,
         /// The median duration of a request, in seconds.
         p50: Option<f64>,
         /// The 99th percentile, in seconds.

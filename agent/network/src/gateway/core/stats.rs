@@ -76,6 +76,7 @@ impl GatewayStats {
             let total = services.entry(router.service.clone()).or_default();
             total.requests = total.requests.saturating_add(sum(&counts.responses));
             total.errors = total.errors.saturating_add(counts.responses[4]);
+            total.unanswered = total.unanswered.saturating_add(counts.unanswered);
         }
         services
     }
@@ -104,6 +105,7 @@ fn row(router: &RouterKey, all: &Counts, minute: &Counts) -> RouterStats {
         requests: sum(&all.responses),
         requests_per_second: requests / WINDOW.as_secs_f64(),
         errors: minute.responses[4] as f64 / requests.max(1.0),
+        unanswered: (minute.unanswered as f64 / requests.max(1.0)).min(1.0),
         p50: quantile(minute, 0.5),
         p99: quantile(minute, 0.99),
         received_bytes: minute.received,

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -22,6 +23,11 @@ use crate::io::limits::RequestPermit;
 use crate::io::task_selection::{ActiveRequest, Task};
 use crate::io::upload_timeout::Upload;
 use crate::io::upstream_connections::SentRequest;
+
+/// The status of a request whose client disconnected before the response.
+const CLIENT_CLOSED: u16 = 499;
+/// A request counts as unanswered only if its client waited this long. Browsers cancel many requests early.
+const MIN_UNANSWERED_WAIT: Duration = Duration::from_millis(500);
 
 pub struct ProxyContext {
     pub start: Instant,
@@ -144,12 +150,11 @@ impl ProxyContext {
         let client = session.as_downstream();
         let received = client.body_bytes_read();
         let sent = client.body_bytes_sent();
-        meter.add(
-            status(session, error),
-            self.start.elapsed(),
-            received as u64,
-            sent as u64,
-        );
+        let (status, duration) = (status(session, error), self.start.elapsed());
+        meter.add(status, duration, received as u64, sent as u64);
+        if status == CLIENT_CLOSED && self.upstream.is_some() && duration >= MIN_UNANSWERED_WAIT {
+            meter.add_unanswered();
+        }
     }
 
     /// Builds the request's access log entry.
@@ -206,7 +211,7 @@ fn status(session: &Session, error: Option<&Error>) -> u16 {
     let written =
         written.filter(|status| !status.is_informational() || *status == StatusCode::SWITCHING_PROTOCOLS);
     let status = written.or_else(|| error.and_then(error_status));
-    status.map_or(499, |status| status.as_u16())
+    status.map_or(CLIENT_CLOSED, |status| status.as_u16())
 }
 
 /// Maps an error to a response status, as in Traefik's `pkg/proxy/httputil/proxy.go`. Returns `None` if the

@@ -18,6 +18,13 @@ impl GatewayStats {
                 requests.add(&[name, service, ("code", &format!("{class}xx"))], count);
             }
         }
+        let mut unanswered = text.counter(
+            "skep_gateway_unanswered_requests_total",
+            "Requests whose client gave up waiting for a task. They also count as 4xx.",
+        );
+        for (router, counts) in &self.totals {
+            unanswered.add(&labels(router), counts.unanswered);
+        }
         let mut durations = text.family(
             "skep_gateway_request_duration_seconds",
             Kind::Histogram,

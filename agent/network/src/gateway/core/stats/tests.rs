@@ -57,6 +57,21 @@ fn reports_are_summed_and_window_slides() {
 }
 
 #[test]
+fn unanswered_requests_are_shown_beside_the_errors() {
+    let mut stats = GatewayStats::default();
+    let mut report = counted("web", [0, 3, 0, 1, 0], &[]);
+    report.counts.unanswered = 1;
+    stats.add(Duration::ZERO, vec![report.clone(), report]);
+    let row = &stats.rows(Duration::ZERO)[0];
+    assert_eq!((row.errors, row.unanswered), (0.0, 0.25));
+    assert_eq!(stats.by_service()["shop"].unanswered, 2);
+    let mut text = TextEncoder::default();
+    stats.write(&mut text);
+    let line = r#"skep_gateway_unanswered_requests_total{router="web",service="shop"} 2"#;
+    assert!(text.finish().contains(line));
+}
+
+#[test]
 fn stale_routers_are_removed() {
     let start = Duration::from_secs(1);
     let mut stats = GatewayStats::default();
