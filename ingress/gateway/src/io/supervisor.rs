@@ -192,13 +192,11 @@ impl Supervisor {
         if is_ready {
             info!("the new worker has taken over");
             let previous = self.current.replace(next);
-            // A frozen worker is killed only now. It may still serve some clients, and its successor cannot
-            // start while the agent is down.
-            match &previous {
-                Some(worker) if worker.is_frozen(self.options.max_silence) => {
-                    worker.send_signal(Signal::SIGKILL)
-                }
-                other => other.iter().for_each(Worker::drain),
+            previous.iter().for_each(Worker::drain);
+            // A frozen worker is killed only now, because it may still serve some clients.
+            let is_frozen = |worker: &&Worker| worker.is_frozen(self.options.max_silence);
+            if let Some(frozen) = previous.as_ref().filter(is_frozen) {
+                frozen.send_signal(Signal::SIGKILL);
             }
             self.draining.extend(previous);
         } else {
