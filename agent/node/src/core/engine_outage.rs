@@ -43,6 +43,7 @@ pub fn stopped_with_docker(status: TaskStatus) -> TaskStatus {
         state: TaskState::Shutdown.into(),
         message: "shutdown".to_string(),
         err: "Docker was stopped on the task's node".to_string(),
+        reason: ErrorReason::Other.into(),
         ..status
     }
 }

@@ -9,10 +9,8 @@ use super::evidence::Evidence;
 use super::node_findings;
 use super::services::{has_paused_task, job_has_no_node, job_is_stuck, job_waits_for_data, node_advice};
 use super::slots::{advice, log_advice, slots};
-use crate::constraint::NO_NODE;
 use crate::cron::{settings, swarm_labels};
 use crate::duration_format::format_age;
-use crate::health_check_errors::without_output;
 use crate::state::ClusterState;
 use crate::swarm_summary::ServiceTasks;
 
@@ -85,10 +83,7 @@ fn bad_result(service_tasks: &ServiceTasks, results: &[&Run]) -> Option<Finding>
         .count();
     let (text, advice) = match last.state() {
         RunState::Failed => (
-            format!(
-                "the last run of service {name} failed: {}",
-                without_output(&last.message)
-            ),
+            format!("the last run of service {name} failed: {}", last.message),
             failed_run_advice(service_tasks, last),
         ),
         RunState::Missed => (
@@ -111,7 +106,7 @@ fn failed_run_advice(service_tasks: &ServiceTasks, run: &Run) -> Advice {
         tasks.filter(|task| task.job_iteration == Some(run.iteration) && !task.status.err.is_empty());
     match failed.max_by_key(|task| task.meta.created_at) {
         Some(task) => advice(name, Some(task)),
-        None if run.message == NO_NODE => node_advice(name),
+        None if run.had_no_node => node_advice(name),
         None => log_advice(name),
     }
 }

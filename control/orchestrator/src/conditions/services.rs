@@ -311,7 +311,7 @@ fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
     let task = served
         .filter_map(Slot::live)
         .find(|task| task.status.state() < TaskState::Running && now >= start_deadline(task))?;
-    let reason = match without_output(&task.status.err) {
+    let reason = match without_output(&task.status) {
         "" => "a new task is still starting",
         error => error,
     };
@@ -354,7 +354,7 @@ fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks, slots: &[Sl
         }
         _ => return None,
     };
-    let text = match last_task_error(service_tasks).unwrap_or(without_output(message)) {
+    let text = match last_task_error(service_tasks).unwrap_or(message) {
         "" => format!("the update of service {name} {what}"),
         reason => format!("the update of service {name} {what}: {reason}"),
     };
@@ -429,5 +429,5 @@ fn last_task_error<'a>(service_tasks: &ServiceTasks<'a>) -> Option<&'a str> {
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
     // Prefer the error of a task that should still be running.
     let newest = failed.max_by_key(|task| (should_run(task), task.status.timestamp));
-    newest.map(|task| without_output(&task.status.err))
+    newest.map(|task| without_output(&task.status))
 }

@@ -158,10 +158,10 @@ pub fn has_open_move(state: &ClusterState, node_id: &NodeId) -> bool {
 
 /// Says why the task does not run. Omits the output of its health check.
 pub fn cause(task: &Task) -> &str {
-    match task.status.err.as_str() {
+    match without_output(&task.status) {
         "" if task.status.state() == TaskState::Complete => "its last task exited with code 0",
         "" => "its last task failed",
-        error => without_output(error),
+        error => error,
     }
 }
 

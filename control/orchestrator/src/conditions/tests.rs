@@ -73,32 +73,18 @@ fn with(service: Service, tasks: impl IntoIterator<Item = Task>) -> ClusterState
 
 #[test]
 fn no_issue_shows_the_output_of_a_health_check() {
-    for (state, prefix) in [
-        (TaskState::Starting, "still unhealthy"),
+    for (state, reason, shown) in [
         (
-            TaskState::Failed,
-            "task: non-zero exit (1): dockerexec: unhealthy container",
+            TaskState::Starting,
+            ErrorReason::StillUnhealthy,
+            "still unhealthy",
         ),
+        (TaskState::Failed, ErrorReason::Unhealthy, "unhealthy container"),
     ] {
-        let error = format!("{prefix}: postgres://app:hunter2@db is still unhealthy");
-        let mut web = service(1, Some(UpdateState::Paused));
-        web.update_status.as_mut().unwrap().message.clone_from(&error);
-        let mut cron = Service::default();
-        cron.spec.labels = [("skep.cron.schedule".to_string(), "@daily".to_string())].into();
-        let mut run = Run {
-            message: error.clone(),
-            ..Run::default()
-        };
-        run.set_state(RunState::Failed);
-        cron.cron.get_or_insert_default().runs.push(run);
-        for state in [
-            with(web.clone(), [task("a", state, &error)]),
-            with(web, []),
-            with(cron, []),
-        ] {
-            let texts = issue_texts(&state).join("\n");
-            assert!(texts.contains(prefix) && !texts.contains("hunter2"), "{texts}");
-        }
+        let mut task = task("a", state, "words of another version: postgres://app:hunter2@db");
+        task.status.set_reason(reason);
+        let texts = issue_texts(&with(service(1, Some(UpdateState::Paused)), [task])).join("\n");
+        assert!(texts.contains(shown) && !texts.contains("hunter2"), "{texts}");
     }
 }
 

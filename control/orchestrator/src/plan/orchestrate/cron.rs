@@ -10,6 +10,7 @@ use super::jobs::{self, JobRun, Progress};
 use crate::constraint::NO_NODE;
 use crate::cron::{self, Settings};
 use crate::cron_schedule::DueTimes;
+use crate::health_check_errors::without_output;
 use crate::plan::restart;
 use crate::plan::round::{Round, Slots};
 use crate::state::*;
@@ -93,12 +94,13 @@ fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunServ
         state: state.into(),
         iteration,
         message,
+        had_no_node: progress.has_no_node,
         ..RunService::default()
     }
 }
 
 fn failure_reason(task: &Task) -> &str {
-    match task.status.err.as_str() {
+    match without_output(&task.status) {
         "" => "its node was lost",
         err => err,
     }

@@ -5,6 +5,7 @@
 use skep_model::*;
 
 use super::pinned;
+use crate::health_check_errors::without_output;
 use crate::plan::round::Round;
 use crate::state::slot_key_of;
 use crate::update_settings;
@@ -77,11 +78,9 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
             round.wake_at(until);
             continue;
         }
-        let status = &task.status;
-        let reason = if status.err.is_empty() {
-            &status.message
-        } else {
-            &status.err
+        let reason = match without_output(&task.status) {
+            "" => task.status.message.as_str(),
+            error => error,
         };
         let cause = format!(
             "because task {} does not run after {} s: {reason}",

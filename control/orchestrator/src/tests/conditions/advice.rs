@@ -106,6 +106,22 @@ fn a_task_at_its_memory_limit_is_not_explained_by_its_log() {
 }
 
 #[test]
+fn a_failed_run_does_not_keep_the_output_of_a_health_check() {
+    let mut swarm = Swarm::new();
+    swarm.run("service create web --replicas 0 --cron 0_0_1_1_* --restart none;service run web;settle");
+    swarm.run("advance 1;task web.1 failed");
+    let mut task = Task::clone(swarm.world.state.tasks.values().next().unwrap());
+    task.status.err = "hunter2".to_string();
+    task.status.set_reason(ErrorReason::Unhealthy);
+    swarm.world.state.tasks.insert(task.id.clone(), Arc::new(task));
+    swarm.run("settle");
+    assert_eq!(
+        swarm.texts(),
+        ["the last run of service web failed: dockerexec: unhealthy container"]
+    );
+}
+
+#[test]
 fn a_failed_health_check_leads_to_its_output() {
     let mut swarm = Swarm::new();
     swarm.run("service create web --replicas 1 --restart none;settle;advance 1;task web.1 failed;settle");
