@@ -251,38 +251,31 @@ fn diagnose(status: &TaskStatus, service: &str) -> (&'static str, Advice) {
         .container
         .as_ref()
         .and_then(|container| container.exit_code);
-    let mentions = |needle: &str| status.err.to_ascii_lowercase().contains(needle);
     // The user must fill in a value, so this is no command that can be pasted.
     let update = |option: &str| Advice::from(format!("docker service update {option} {service}"));
-    match code {
-        // This case comes first, because the error includes the check's output, which may say anything.
-        _ if status.reason == ErrorReason::Unhealthy => (
+    match (status.reason(), code) {
+        (ErrorReason::Unhealthy, _) => (
             " (its health check failed)",
             conditions::health_check_advice(service),
         ),
-        _ if mentions(crate::local_image::FETCH_FAILED) => (
+        (ErrorReason::NoLocalImage, _) => (
             " (if no node has the image any more, build it again on a manager)",
             Advice::run(format!("docker service update --force {service}")),
         ),
-        _ if mentions("no such image")
-            || mentions("not found: manifest")
-            || mentions("pull access denied") =>
-        {
-            (
-                " (no node could fetch the image: its name is wrong, or the registry requires a login)",
-                update("--with-registry-auth --image IMAGE"),
-            )
-        }
-        _ if mentions("no longer meets constraints") => (
+        (ErrorReason::NoImage, _) => (
+            " (no node could fetch the image: its name is wrong, or the registry requires a login)",
+            update("--with-registry-auth --image IMAGE"),
+        ),
+        (ErrorReason::Evicted, _) => (
             " (the labels, resources or role of the node have changed)",
             update("--constraint-rm CONSTRAINT"),
         ),
-        _ if status.reason == ErrorReason::OutOfMemory => ("", memory_advice(service)),
-        Some(137) => (
+        (ErrorReason::OutOfMemory, _) => ("", memory_advice(service)),
+        (_, Some(137)) => (
             " (it was killed: by a user, or by the kernel because its node had no memory left)",
             Advice::new("see what the node's tasks use", "skep stats"),
         ),
-        Some(126 | 127) => (
+        (_, Some(126 | 127)) => (
             " (its command is not in the image, or is not a program)",
             update("--args COMMAND"),
         ),

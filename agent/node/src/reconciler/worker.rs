@@ -157,10 +157,14 @@ fn uses_host_network(task: &TaskAssignment) -> bool {
 }
 
 fn rejected(err: String) -> Outcome {
+    rejected_for(ErrorReason::Other, err)
+}
+
+fn rejected_for(reason: ErrorReason, err: String) -> Outcome {
     Outcome::Ended {
         state: TaskState::Rejected,
         message: "preparing",
-        reason: ErrorReason::Other,
+        reason,
         err,
     }
 }

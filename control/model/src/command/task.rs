@@ -4,7 +4,7 @@ use prost::{Message, Oneof};
 
 use crate::cron::RunService;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId, VolumeId};
-use crate::object::{TaskState, TaskStatus, UpdateStatus};
+use crate::object::{ErrorReason, TaskState, TaskStatus, UpdateStatus};
 use crate::open_enum::{OpenEnum, enum_accessors};
 use crate::spec::GenericResource;
 use crate::time::Timestamp;
@@ -139,6 +139,8 @@ pub struct ExplainTask {
     pub id: TaskId,
     #[prost(string, tag = "2")]
     pub err: String,
+    #[prost(message, required, tag = "3")]
+    pub reason: OpenEnum<ErrorReason>,
 }
 
 #[derive(Clone, PartialEq, Message)]

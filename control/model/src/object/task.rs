@@ -216,6 +216,16 @@ pub enum ErrorReason {
     StillUnhealthy = 4,
     /// The process has ended while the Docker Engine did not respond.
     ProcessEnded = 5,
+    /// One of the task's networks has no free address.
+    NoAddress = 6,
+    /// The registry has refused the pull, and the node has no copy of the image.
+    NoImage = 7,
+    /// No node could send an image that is in no registry.
+    NoLocalImage = 8,
+    /// The task's node no longer meets its constraints.
+    Evicted = 9,
+    /// The task waits, because a duplicate of its service has its volume.
+    Duplicate = 10,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

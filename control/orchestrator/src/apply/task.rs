@@ -289,10 +289,11 @@ fn allocate(state: &mut ClusterState, at: ApplyContext, id: &TaskId, allocator: 
             attachment.addresses = addresses.unwrap_or_default();
         }
         task.status = new_status(at, TaskState::Pending, MESSAGE_PENDING);
-    } else if task.status.err == ERR_NO_ADDRESS {
+    } else if task.status.reason == ErrorReason::NoAddress {
         return;
     } else {
         task.status.err = ERR_NO_ADDRESS.to_string();
+        task.status.set_reason(ErrorReason::NoAddress);
     }
     at.touch(&mut task.meta);
     state.tasks.insert(id.clone(), Arc::new(task));
@@ -384,6 +385,7 @@ fn set_pending_error(state: &mut ClusterState, at: ApplyContext, step: &ExplainT
         return;
     }
     task.status.err.clone_from(&step.err);
+    task.status.reason = step.reason;
     task.status.timestamp = at.now;
     at.touch(&mut task.meta);
 }

@@ -80,7 +80,7 @@ pub fn evict(state: &mut ClusterState, at: ApplyContext, id: &TaskId) {
     task.status.timestamp = at.now;
     task.status.message = "task rejected by constraint enforcer".to_string();
     task.status.err = "assigned node no longer meets constraints".to_string();
-    task.status.reason.clear();
+    task.status.set_reason(ErrorReason::Evicted);
     at.touch(&mut task.meta);
 }
 

@@ -273,12 +273,10 @@ pub fn job_waits_for_data(state: &ClusterState, service_tasks: &ServiceTasks) ->
 
 /// Reports a task that the scheduler keeps off the volume of a duplicate of its service.
 fn waits_for_duplicate(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
-    let mut waiting = (service_tasks.tasks.iter())
-        .filter(|task| should_run(task) && task.status.state() == TaskState::Pending);
-    let conflict = waiting.find_map(|task| {
-        let mut conflicts = duplicates::conflicts(state, task).into_iter();
-        conflicts.find(|conflict| conflict.error() == task.status.err)
-    })?;
+    let conflict = (service_tasks.tasks.iter())
+        .filter(|task| should_run(task) && task.status.state() == TaskState::Pending)
+        .filter(|task| task.status.reason == ErrorReason::Duplicate)
+        .find_map(|task| duplicates::conflicts(state, task).into_iter().next())?;
     Some(Finding::error(
         FindingId::VolumeDuplicate,
         conflict.problem(),

@@ -20,7 +20,7 @@ use crate::state::ClusterState;
 use crate::task_failures::FailureTracker;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup::{self, LocalMount};
-use crate::volume_data::records::pins;
+use crate::volume_data::records::{duplicates, pins};
 
 pub(super) fn schedule<'a>(
     round: &mut Round<'a, '_>,
@@ -306,7 +306,12 @@ fn assign<'a>(
 /// Shows `err` in the status of a task that stays pending.
 fn explain(round: &mut Round, task: &Task, err: String) {
     if err != task.status.err {
-        let id = task.id.clone();
-        round.add_step(TaskAction::Explain(ExplainTask { id, err }));
+        let conflicts = duplicates::conflicts(round.state, task);
+        let reason = match conflicts.iter().any(|conflict| conflict.error() == err) {
+            true => ErrorReason::Duplicate,
+            false => ErrorReason::Other,
+        };
+        let (id, reason) = (task.id.clone(), reason.into());
+        round.add_step(TaskAction::Explain(ExplainTask { id, err, reason }));
     }
 }

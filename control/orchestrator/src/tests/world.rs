@@ -277,10 +277,10 @@ pub fn slot_name(task: &Task) -> String {
 }
 
 fn report(task_id: &str, state: TaskState, now: Timestamp) -> TaskReport {
-    let err = match state {
-        TaskState::Failed => "task: non-zero exit (1)",
-        TaskState::Rejected => "No such image: none",
-        _ => "",
+    let (err, reason) = match state {
+        TaskState::Failed => ("task: non-zero exit (1)", ErrorReason::Other),
+        TaskState::Rejected => ("No such image: none", ErrorReason::NoImage),
+        _ => ("", ErrorReason::Other),
     };
     TaskReport {
         task_id: task_id.into(),
@@ -288,6 +288,7 @@ fn report(task_id: &str, state: TaskState, now: Timestamp) -> TaskReport {
             state: state.into(),
             timestamp: now,
             err: err.to_string(),
+            reason: reason.into(),
             ..Default::default()
         },
     }

@@ -4,10 +4,10 @@
 use skep_docker::engine::shared_pulls::{Purpose, REFRESH_IDLE_TIMEOUT};
 use skep_docker::engine::{EngineError, builtin_images, image_pull};
 use skep_host::error_format::chain;
-use skep_model::{NodeId, TaskAssignment};
+use skep_model::{ErrorReason, NodeId, TaskAssignment};
 use tokio::time::Instant;
 
-use super::{Outcome, Worker, reject_or_retry, rejected, retry};
+use super::{Outcome, Worker, reject_or_retry, rejected_for, retry};
 
 impl Worker {
     /// Pulls the task's image. A failed pull is an error only if the node has no copy of the image. The pull
@@ -27,7 +27,7 @@ impl Worker {
                 fetched = self.images.try_fetch(&spec.image, local) => fetched.map(|()| None).map_err(|error| {
                     match error.is_transient {
                         true => Outcome::Retry { reason: error.message },
-                        false => rejected(error.message),
+                        false => rejected_for(ErrorReason::NoLocalImage, error.message),
                     }
                 }),
                 () = self.wait_until_cancelled(&task.id) => Err(Outcome::Inspect(task.name(&self.node_id()))),
@@ -54,7 +54,8 @@ impl Worker {
         };
         match pulled.as_ref().map_err(AsRef::as_ref) {
             Err(EngineError::Refused { message, .. }) if !present => {
-                Err(rejected(format!("No such image: {name} ({message})")))
+                let err = format!("No such image: {name} ({message})");
+                Err(rejected_for(ErrorReason::NoImage, err))
             }
             Err(EngineError::Timeout { seconds, .. }) if !present => Err(Outcome::Retry {
                 reason: format!("the pull of {name} made no progress for {seconds} s"),
