@@ -36,6 +36,8 @@ pub struct UpdateStatus {
     #[serde(with = "by_name")]
     pub state: UpdateState,
     pub message: String,
+    #[serde(rename = "SkepTaskID")]
+    pub task_id: TaskId,
 }
 
 #[derive(Clone, Default, Deserialize)]

@@ -219,14 +219,12 @@ impl Progress {
             }
         }
         if is_stopped {
-            let mut named = tasks
-                .iter()
-                .filter(|task| status.message.contains(task.id.as_str()));
+            let named = tasks.iter().find(|task| task.id == status.task_id);
             let reason = match status.state {
                 UpdateState::RollbackCompleted => "the update failed, and was rolled back",
                 _ => &status.message,
             };
-            return Err(self.failure(reason.to_string(), named.next().copied()));
+            return Err(self.failure(reason.to_string(), named.copied()));
         }
         if let Some(task) = lost_runs(service, current).next().filter(|_| self.is_second_run) {
             let reason = "the job has lost its node twice. Deploy again to run it";

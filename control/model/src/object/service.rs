@@ -5,7 +5,7 @@ use prost::{Enumeration, Message};
 use super::Meta;
 use crate::address::Address;
 use crate::cron::CronStatus;
-use crate::id::{NetworkId, ServiceId};
+use crate::id::{NetworkId, ServiceId, TaskId};
 use crate::imported_service::ServiceImport;
 use crate::open_enum::{OpenEnum, enum_accessors};
 use crate::rolling_update::{UpdateProgress, UpdateState};
@@ -114,6 +114,9 @@ pub struct UpdateStatus {
     pub completed_at: Option<Timestamp>,
     #[prost(string, tag = "4")]
     pub message: String,
+    /// The task that has stopped the update, if any.
+    #[prost(message, required, tag = "5")]
+    pub task_id: TaskId,
 }
 
 enum_accessors!(UpdateStatus { state / set_state: UpdateState });

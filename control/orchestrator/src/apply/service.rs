@@ -125,8 +125,8 @@ pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> 
     service.update_status = c.rollback.then(|| UpdateStatus {
         state: UpdateState::RollbackStarted.into(),
         started_at: Some(at.now),
-        completed_at: None,
         message: "manually requested rollback".to_string(),
+        ..UpdateStatus::default()
     });
     at.touch(&mut service.meta);
     service.user_version = at.index;

@@ -86,6 +86,16 @@ fn a_rollback_is_a_failure_unless_it_restored_the_projects_spec() {
 }
 
 #[test]
+fn a_paused_update_names_its_task_whatever_its_message() {
+    let mut web = service(json!({}));
+    let status = json!({"State": "paused", "Message": "after task1", "SkepTaskID": "task2"});
+    web.update_status = serde_json::from_value(status).unwrap();
+    let tasks = [&task(1, TaskState::Running), &task(2, TaskState::Pending)];
+    let result = Progress::new(None, &[], true, TIMEOUT).observe(&web, &tasks, Duration::ZERO);
+    assert_eq!(result.unwrap_err().task.unwrap().id, "task2");
+}
+
+#[test]
 fn old_tasks_do_not_count_until_the_timeout() {
     let web = service(json!({}));
     let old = Task {

@@ -67,6 +67,8 @@ pub struct UpdateStatus {
     completed_at: Option<String>,
     #[serde(skip_serializing_if = "is_empty")]
     message: String,
+    #[serde(rename = "SkepTaskID", skip_serializing_if = "is_empty")]
+    task_id: skep_model::TaskId,
 }
 
 impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
@@ -102,6 +104,7 @@ impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
                     started_at: status.started_at.map(format_time),
                     completed_at: status.completed_at.map(format_time),
                     message: status.message.clone(),
+                    task_id: status.task_id.clone(),
                 }),
             },
             service_status: None,
@@ -126,5 +129,6 @@ fn cron_update_status(service: &skep_model::Service, cron: &CronStatus) -> Updat
         started_at: Some(since.clone()),
         completed_at: Some(since),
         message: format!("it runs by its schedule, and {runs}"),
+        ..UpdateStatus::default()
     }
 }

@@ -33,8 +33,8 @@ pub fn begin(round: &mut Round, service: &Service, total_slots: u64) {
     let fresh = UpdateStatus {
         state: UpdateState::Updating.into(),
         started_at: Some(round.now),
-        completed_at: None,
         message: "update in progress".to_string(),
+        ..UpdateStatus::default()
     };
     let status = service.update_status.clone().unwrap_or(fresh);
     let step = SetUpdateStatus {
@@ -55,6 +55,7 @@ pub fn complete(round: &mut Round, service: &Service) {
         started_at: started_at(service),
         completed_at: Some(round.now),
         message: message.to_string(),
+        ..UpdateStatus::default()
     };
     set_status(round, service, status, SetUpdateStatus::default());
 }
@@ -68,7 +69,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
         && let Some(task) = failed
     {
         let cause = format!("due to failure or early termination of task {}", task.id);
-        pause_or_roll_back(round, service, action, &cause);
+        pause_or_roll_back(round, service, action, task, &cause);
         return true;
     }
     let deadline = update_settings::deadline(service);
@@ -87,7 +88,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
             task.id,
             deadline / SECOND
         );
-        pause_or_roll_back(round, service, action, &cause);
+        pause_or_roll_back(round, service, action, task, &cause);
         return true;
     }
     false
@@ -115,7 +116,7 @@ pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u6
 }
 
 /// Pauses the update or rolls it back. A failed rollback is always paused.
-fn pause_or_roll_back(round: &mut Round, service: &Service, action: FailureAction, cause: &str) {
+fn pause_or_roll_back(round: &mut Round, service: &Service, action: FailureAction, task: &Task, cause: &str) {
     let rolls_back = action == FailureAction::Rollback;
     let (state, message) = match (is_rollback(service), rolls_back) {
         (false, true) => (
@@ -132,6 +133,7 @@ fn pause_or_roll_back(round: &mut Round, service: &Service, action: FailureActio
         started_at: started_at(service),
         completed_at: None,
         message,
+        task_id: task.id.clone(),
     };
     let step = SetUpdateStatus {
         rollback: rolls_back && !is_rollback(service),
