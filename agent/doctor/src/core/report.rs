@@ -3,7 +3,6 @@
 
 use std::cmp::Reverse;
 
-use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId, Severity};
 
 /// Ids of findings that cause other findings, root cause first.
@@ -60,14 +59,8 @@ pub fn replace_own_command(findings: &mut [Finding]) {
             advice.command = "journalctl -u skep -n 50".to_string();
         } else if !finding.ports.is_empty() {
             // A rule that closes the port would have replaced this finding.
-            let open = advice
-                .explanation
-                .rsplit_once(". On ")
-                .map_or("", |(open, _)| open);
-            *advice = Advice::new(
-                format!("{open}. No rule of this host is known to close it. Test it again on a manager"),
-                "skep test network",
-            );
+            advice.explanation += ". No rule of this host is known to close it. Test it again on a manager";
+            advice.command = "skep test network".to_string();
         }
     }
 }
@@ -104,6 +97,8 @@ pub fn summary(findings: &[Finding]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skep_model::api::advice::Advice;
+
     use super::*;
 
     #[test]
@@ -134,7 +129,7 @@ mod tests {
 
     #[test]
     fn the_doctor_refers_to_itself_only_for_other_nodes() {
-        let advice = Advice::new("open UDP 4789. On n1, get the command", "sudo skep doctor");
+        let advice = Advice::new("open UDP 4789", "sudo skep doctor");
         let finding = |id: &str, object: &str, ports: &[u16]| Finding {
             object: object.to_string(),
             ports: ports.to_vec(),

@@ -84,8 +84,7 @@ pub async fn run(
                 follow(&row.id).await?;
             }
             // No conflicting job is listed. It may have ended just after the refusal, so retry once.
-            None if !std::mem::replace(&mut has_failed, true)
-                && refusal.to_string().contains("skep volume job ls") => {}
+            None if !std::mem::replace(&mut has_failed, true) => {}
             _ => return Err(refusal),
         }
     }

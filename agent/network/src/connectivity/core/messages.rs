@@ -236,7 +236,7 @@ impl FaultFormatter<'_> {
         let hosts = format_list(&hosts);
         let explanation = format!(
             "open {} {port} from {} on {hosts}, also in a firewall between the hosts, such as a cloud's security \
-             group{hint}. On {hosts}, get the command for the host's firewall",
+             group{hint}. On {hosts}, check the host's firewall",
             protocol.to_uppercase(),
             format_list(&addresses),
         );
