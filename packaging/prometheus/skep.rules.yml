@@ -50,7 +50,7 @@ groups:
         expr: >-
           max by (service) (skep_service_tasks_running{mode=~"replicated|global"})
           < max by (service) (skep_service_tasks_desired{mode=~"replicated|global"})
-          and on (service) label_replace(skep_health_issue{check=~"service|volume-duplicate"}, "service", "$1", "object", "(.*)")
+          and on (service) label_replace(skep_health_issue{check=~"service|early-crash|volume-duplicate"}, "service", "$1", "object", "(.*)")
           unless on (service) max by (service) (changes(skep_service_update_tasks_replaced[5m])) > 0
         for: 5m
         labels: {severity: critical}
@@ -62,7 +62,7 @@ groups:
         expr: >-
           max by (service) (increase(skep_service_tasks_failed_total[15m]))
           > clamp_min(2 * max by (service) (skep_service_tasks_desired), 5)
-          unless on (service) label_replace(skep_silence{check=~"service|crash-loop"}, "service", "$1", "object", "(.*)")
+          unless on (service) label_replace(skep_silence{check=~"service|crash-loop|early-crash"}, "service", "$1", "object", "(.*)")
         labels: {severity: warning}
         annotations:
           summary: "Tasks of service {{ $labels.service }} keep failing"
@@ -97,7 +97,7 @@ groups:
       - alert: SkepHealthIssue
         expr: >-
           max by (check, object) (
-            skep_health_issue{check!~"managers|node-down|disk-full|service|crash-loop|volume-duplicate|update|cron"}
+            skep_health_issue{check!~"managers|node-down|disk-full|service|crash-loop|early-crash|volume-duplicate|update|cron"}
             unless on (object) label_replace(skep_node_degraded == 1, "object", "$1", "node", "(.*)")
             or skep_health_issue{check="service"}
             unless on (object) label_replace(skep_service_tasks_desired{mode=~"replicated|global"}, "object", "$1", "service", "(.*)")

@@ -1,6 +1,6 @@
 //! Defines a crash loop, for the condition of a service and for the event `crash-loop`.
 
-use skep_model::{Nanos, RestartCondition, RestartPolicy, SECOND, Task, TaskState, Timestamp};
+use skep_model::{ErrorReason, Nanos, RestartCondition, RestartPolicy, SECOND, Task, TaskState, Timestamp};
 
 use crate::gateway::is_exposed;
 use crate::lifecycle::may_complete;
@@ -39,6 +39,15 @@ pub fn is_finished_worker(task: &Task) -> bool {
         && uptime(task) >= MIN_UPTIME
         && task.ports.is_empty()
         && !is_exposed(&task.service.labels, false)
+}
+
+/// Whether an ended task has got past its start. A program may exit before its node reports that it runs.
+pub fn has_started(task: &Task) -> bool {
+    let is_exit = !matches!(
+        task.status.reason(),
+        ErrorReason::StartFailed | ErrorReason::Unhealthy
+    );
+    task.ran_at.is_some() || is_exit && task.status.state() != TaskState::Rejected
 }
 
 /// How long the task had run when it ended by itself. 0 for any other task.

@@ -102,9 +102,9 @@ pub struct Task {
     /// short to show a crash loop.
     #[prost(int64, repeated, tag = "27")]
     pub earlier_crashes: Vec<Timestamp>,
-    /// How long the direct predecessor had run when it ended by itself.
-    #[prost(int64, tag = "28")]
-    pub predecessor_uptime: Nanos,
+    /// How long the direct predecessor had run when it ended by itself. `None` if it could not start.
+    #[prost(int64, optional, tag = "28")]
+    pub predecessor_uptime: Option<Nanos>,
     /// For a task of a service imported from Docker Swarm, the end of the service's start-up period. The
     /// value is copied from the service when the task is assigned to a node. `None` for all other tasks.
     #[prost(int64, optional, tag = "35")]

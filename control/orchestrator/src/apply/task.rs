@@ -244,7 +244,7 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
     let slots = context.slots(&step.service_id);
     if let Some(previous) = slots.newest.get(&slot_key(&task)) {
         task.earlier_crashes = crash_loop::earlier_crashes(&task, previous);
-        task.predecessor_uptime = crash_loop::uptime(previous);
+        task.predecessor_uptime = crash_loop::has_started(previous).then(|| crash_loop::uptime(previous));
     }
     let first = slots.annotations.get_or_insert_with(|| task.service.clone());
     task.service.share_with(first);

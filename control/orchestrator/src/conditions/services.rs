@@ -10,7 +10,7 @@ use super::node_findings;
 use super::nodes::is_down;
 use super::slots::{START_PERIOD, Slot, advice, cause, exit_advice, has_open_move, slots, start_deadline};
 use crate::constraint::{NO_NODE, allows_node};
-use crate::crash_loop::{is_intended_exit, stays_complete};
+use crate::crash_loop::{MIN_UPTIME, is_intended_exit, stays_complete};
 use crate::health_check_errors::without_output;
 use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_run, slot_key_of};
 use crate::swarm_summary::{ServiceTasks, members};
@@ -57,17 +57,22 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
     }
 }
 
-/// An intermittent loop has an id of its own, so that its silence does not hide a service without tasks.
+/// Each stage of a loop has an id of its own, so that its silence does not hide a worse one.
 fn keeps_crashing(service_tasks: &ServiceTasks, slots: &[Slot], now: Timestamp) -> Option<Finding> {
     let name = &service_tasks.service.spec.name;
     let loops = slots.iter().filter_map(|slot| slot.crash_loop(now));
-    let worst = loops.min_by_key(|crashes| crashes.is_intermittent)?;
+    let worst = loops.min_by_key(|crashes| crashes.uptime)?;
     let text = format!("service {name} keeps crashing: {}", cause(worst.task));
-    let id = match worst.is_intermittent && service_tasks.is_long_running() {
-        true => FindingId::CrashLoop,
-        false => FindingId::Service,
+    let id = match worst.uptime.filter(|_| service_tasks.is_long_running()) {
+        Some(MIN_UPTIME..) => FindingId::CrashLoop,
+        Some(_) => FindingId::EarlyCrash,
+        None => FindingId::Service,
     };
-    Some(Finding::warning(id, text, exit_advice(name, worst.task)))
+    let advice = exit_advice(name, worst.task);
+    Some(match id {
+        FindingId::EarlyCrash if service_tasks.status.running_tasks == 0 => Finding::error(id, text, advice),
+        _ => Finding::warning(id, text, advice),
+    })
 }
 
 /// Whether the task's node reports that a user has paused its container.
@@ -131,7 +136,7 @@ fn lacks_tasks(
     // `keeps_crashing` reports these slots, also during their restart delay.
     let is_restarting = |slot: &Slot| {
         slot.crash_loop(now)
-            .is_some_and(|crashes| crashes.is_intermittent)
+            .is_some_and(|crashes| crashes.uptime.is_some())
     };
     let open = || slots.iter().filter(is_open).filter(|slot| !is_restarting(slot));
     let obstacles = open().filter_map(|slot| slot.obstacle(state, now));

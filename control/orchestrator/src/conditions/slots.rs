@@ -29,8 +29,8 @@ pub struct Slot<'a> {
 pub struct CrashLoop<'a> {
     /// The last task that has crashed, or its successor if the history lacks it.
     pub task: &'a Task,
-    /// Whether the tasks work between their crashes. If they fail at their start, the slot is as good as empty.
-    pub is_intermittent: bool,
+    /// See [`Task::predecessor_uptime`].
+    pub uptime: Option<Nanos>,
 }
 
 /// Returns the service's slots. For a job, only the tasks of its newest run count.
@@ -125,14 +125,14 @@ impl<'a> Slot<'a> {
         let crashes = task.earlier_crashes.last_chunk::<{ crash_loop::MIN_CRASHES }>()?;
         let intervals = || crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
         let stable_period = MIN_STABLE_PERIOD.max(intervals().max()?.saturating_mul(2));
-        let is_intermittent = task.predecessor_uptime >= crash_loop::MIN_UPTIME;
+        let uptime = task.predecessor_uptime;
         let is_current = match task.ran_at {
             Some(ran_at) => !is_completed(task) && now.saturating_sub(ran_at) < stable_period,
-            None => is_intermittent && task.status.err.is_empty() && now < start_deadline(task),
+            None => uptime.is_some() && task.status.err.is_empty() && now < start_deadline(task),
         };
         (intervals().sum::<Nanos>() < crash_loop::WINDOW && is_current).then(|| CrashLoop {
             task: self.newest(crash_loop::has_crashed).unwrap_or(task),
-            is_intermittent,
+            uptime,
         })
     }
 }

@@ -33,7 +33,8 @@ fn run(world: &mut World, script: &str) -> Vec<String> {
         ..Evidence::default()
     };
     let all = issues(&evaluate(&world.state, &evidence)).into_iter();
-    let of_services = all.filter(|issue| ["service", "crash-loop"].contains(&issue.finding.id.as_str()));
+    let of_services =
+        all.filter(|issue| ["service", "crash-loop", "early-crash"].contains(&issue.finding.id.as_str()));
     of_services.map(|issue| issue.finding.text).collect()
 }
 

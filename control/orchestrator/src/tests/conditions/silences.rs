@@ -154,9 +154,36 @@ fn the_silence_of_a_crash_loop_does_not_hide_that_no_task_is_left() {
         "node pause n1;advance 40;task web.1 failed;settle;advance 5;settle",
         "advance 40;task web.1 failed;settle;task web.1 rejected;settle;advance 5;settle",
         "advance 40;task web.1 failed;plan;advance 306",
-        "advance 1;task web.1 failed;settle",
     ] {
         let mut swarm = with_silenced_crash_loop();
+        swarm.run(outage);
+        assert_eq!(swarm.assessed(), "service web", "{outage}");
+    }
+}
+
+const EARLY_CRASH: [&str; 4] = ["advance 1;task web.1 failed", "settle", "advance 5", "settle"];
+
+#[test]
+fn the_silence_of_a_crash_loop_does_not_hide_early_crashes() {
+    let mut swarm = with_silenced_crash_loop();
+    swarm.run("advance 1;task web.1 failed;settle");
+    assert_eq!(swarm.assessed(), "early-crash web");
+}
+
+#[test]
+fn the_silence_of_early_crashes_ends_when_no_task_can_start() {
+    for outage in [
+        "node pause n1;advance 1;task web.1 failed;settle;advance 5;settle",
+        "advance 1;task web.1 failed;settle;task web.1 rejected;settle;advance 5;settle",
+        "advance 1;task web.1 failed;plan;advance 306",
+    ] {
+        let mut swarm = with_web_on_n1();
+        swarm.run(&EARLY_CRASH.repeat(3).join(";"));
+        swarm.silence("early-crash", "web", None);
+        for step in EARLY_CRASH {
+            swarm.run(step);
+            assert_eq!(swarm.assessed(), "(early-crash web)", "{step}");
+        }
         swarm.run(outage);
         assert_eq!(swarm.assessed(), "service web", "{outage}");
     }
