@@ -26,7 +26,7 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::dashboard_health::service_health;
+use crate::core::dashboard_health::{effects, service_health};
 use crate::core::dashboard_load::{self, Load, load};
 use crate::core::dashboard_objects::Objects;
 use crate::core::dashboard_snapshot::{
@@ -170,6 +170,7 @@ async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>
         let new = RuntimeStatus {
             health: status.health,
             services: service_health(&status.conditions),
+            effects: effects(&status.conditions),
             findings: status.findings,
             silenced: status.silenced,
             active_nodes: active_nodes(&api.daemon.floating_ips()),

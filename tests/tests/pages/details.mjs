@@ -188,6 +188,8 @@ async function findingRows({ manager, page, open, folder }) {
     { object: name, severity: "error", text: "no task accepts requests from the gateway, ".repeat(4), advice },
     { object: "web:80/tcp", severity: "warning", text: "replies pass the entry node", advice: {} },
   ];
+  const closed = { object: "web:81/tcp", severity: "error", text: "web:81/tcp does not work on node node1", advice: {} };
+  state.swarm.effects = [closed, { ...state.swarm.findings[0], object: `${name}:9093/tcp` }];
   manager.show(state);
   await open();
   const row = page.locator(".findings .error");
@@ -201,6 +203,7 @@ async function findingRows({ manager, page, open, folder }) {
   assert.deepEqual(await page.locator(".findings .level").allTextContents(), ["Error"]);
   await open("/view/services/web");
   await page.locator(".findings").getByText("replies pass the entry node").waitFor();
+  assert.deepEqual(await page.locator(".findings .level").allTextContents(), ["Warning", "Error"]);
 }
 
 export const details = [

@@ -172,4 +172,8 @@ export function findings(state, edges) {
 }
 
 /** Returns the findings about a service and its published ports, which are named `SERVICE:PORT/PROTOCOL`. */
-export const findingsOf = (state, service) => findings(state, []).filter(({ object }) => object?.split(":")[0] === service.name);
+export function findingsOf(state, service) {
+  const all = [...findings(state, []), ...(state.swarm.effects || [])].filter(({ object }) => object?.split(":")[0] === service.name);
+  // A port without a task repeats the finding of its service.
+  return all.filter((finding, index) => all.findIndex(({ text }) => text === finding.text) === index);
+}

@@ -1,16 +1,18 @@
-//! Derives the colour of each service on the dashboard from the conditions.
+//! Derives the colour of each service on the dashboard, and its reasons, from the conditions.
 
 use std::collections::BTreeMap;
 
-use skep_model::api::condition::{Condition, State};
+use skep_model::api::condition::{Condition, Reporting, State};
 use skep_model::api::dashboard_events::ServiceHealth;
-use skep_model::api::finding::Severity;
+use skep_model::api::finding::{Finding, Severity};
+
+const KINDS: [&str; 4] = ["service", "cron-job", "route", "published-port"];
 
 /// Returns the health of each service, by name.
 pub fn service_health(conditions: &[Condition]) -> BTreeMap<String, ServiceHealth> {
     let mut services = BTreeMap::new();
     for condition in conditions {
-        if !["service", "cron-job", "route", "published-port"].contains(&condition.kind.as_str()) {
+        if !KINDS.contains(&condition.kind.as_str()) {
             continue;
         }
         let health = match &condition.state {
@@ -30,11 +32,46 @@ pub fn service_health(conditions: &[Condition]) -> BTreeMap<String, ServiceHealt
     services
 }
 
+/// Returns the findings that colour a service, but that the status omits because it lists their cause.
+pub fn effects(conditions: &[Condition]) -> Vec<Finding> {
+    let mut all = Vec::new();
+    for condition in conditions
+        .iter()
+        .filter(|one| one.reporting == Reporting::ByCause)
+    {
+        if let State::Failing { findings } = &condition.state
+            && KINDS.contains(&condition.kind.as_str())
+        {
+            all.extend(findings.iter().map(|finding| Finding {
+                object: condition.object.clone(),
+                ..finding.clone()
+            }));
+        }
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
-    use skep_model::api::finding::{Finding, FindingId};
+    use skep_model::api::finding::FindingId;
 
     use super::*;
+
+    #[test]
+    fn a_port_that_fails_on_a_node_is_an_effect() {
+        let port = |object, reporting| Condition {
+            kind: "published-port".to_string(),
+            ..Condition::failing(object, Finding::error(FindingId::Node, "text", "")).reported(reporting)
+        };
+        let found = effects(&[
+            port("web:80/tcp", Reporting::ByCause),
+            port("db:1/tcp", Reporting::Everywhere),
+        ]);
+        assert_eq!(
+            Vec::from_iter(found.into_iter().map(|finding| finding.object)),
+            ["web:80/tcp"]
+        );
+    }
 
     #[test]
     fn a_service_has_the_worst_health_of_its_parts() {

@@ -52,6 +52,7 @@ pub struct RuntimeStatus {
     pub health: Health,
     pub findings: Vec<Finding>,
     pub silenced: Vec<Finding>,
+    pub effects: Vec<Finding>,
     /// The health of each service, by name.
     pub services: BTreeMap<String, ServiceHealth>,
     /// For each floating IP, the name of the node that currently holds it.
@@ -133,6 +134,7 @@ fn swarm(state: &ClusterState, leader: Option<&NodeId>, status: &RuntimeStatus) 
         },
         findings: status.findings.iter().map(finding).collect(),
         silenced: status.silenced.iter().map(finding).collect(),
+        effects: status.effects.iter().map(finding).collect(),
         managers: swarm_summary::managers(state).count(),
         leader: leader.cloned(),
         version: skep_common::version::get(),

@@ -33,6 +33,9 @@ pub struct Swarm {
     pub findings: Vec<Finding>,
     /// The findings that a user has silenced. They are not in `findings`.
     pub silenced: Vec<Finding>,
+    /// How the findings affect other services. Only the page of such a service shows them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<Finding>,
     pub managers: usize,
     pub leader: Option<NodeId>,
     pub version: &'static str,
