@@ -46,8 +46,6 @@ impl Host for Machine {
 /// How a fault ends.
 #[derive(Clone, Copy)]
 pub enum Repair<'a> {
-    /// The printed command fixes it.
-    Advice,
     /// The printed command leaves the fault as it is, and the last resort ends it.
     LastResort,
     /// The printed command shows the cause, and the test fixes it.
@@ -77,7 +75,7 @@ pub fn check_fault_among_others(node: &impl Host, object: &str, repair: Repair) 
 fn report_and_repair(node: &impl Host, object: &str, repair: Repair) -> Result<()> {
     let command = wait_for_fault(node, object);
     let advised = command.and_then(|command| match repair {
-        Repair::Advice | Repair::AdviceThen(_) => run(node, &command),
+        Repair::AdviceThen(_) => run(node, &command),
         Repair::LastResort => run_last_resort(node, object, &command),
         Repair::By(_) => Ok(()),
     });

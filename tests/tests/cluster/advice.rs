@@ -87,7 +87,7 @@ fn stopped_server(node: &Node) -> Result<()> {
     swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;
     let container = node.docker_ok(&["ps", "--quiet", "--filter=name=term"])?;
     node.docker_ok(&["pause", &container])?;
-    check_fault(node, "service term has a paused task", Repair::Advice)?;
+    check_fault(node, "service term has a paused task", Repair::LastResort)?;
     node.docker_ok(&["stop", &container])?;
     check_fault(node, "service term runs 0 of 1 tasks", Repair::LastResort)?;
     swarm::wait_for_replicas(node, "term", "1/1", DEFAULT_TIMEOUT)?;
@@ -123,7 +123,7 @@ fn route_without_gateway(node: &Node) -> Result<()> {
     let create = "service create --detach --name=site --network=app --label=skep.http.port=80 \
                   --label=skep.http.routers.site.rule=Host(`a.test`) skep-test";
     node.docker_ok(&Vec::from_iter(create.split(' ')))?;
-    check_fault(node, "service site has a route", Repair::Advice)?;
+    check_fault(node, "service site has a route", Repair::LastResort)?;
     node.docker_ok(&["service", "rm", "site"])?;
     node.skep(&["gateway", "off"]).map(drop)
 }

@@ -87,7 +87,9 @@ fn check_with_filter(fixture: &Fixture) -> Result<()> {
     let error = manager.docker(&create)?.refused()?;
     ensure!(error.contains("dsr does not work in this swarm"), "{error}");
 
-    let command = finding["advice"]["command"].as_str().context("no command")?;
+    let command = finding["advice"]["last_resort"]["command"]
+        .as_str()
+        .context("no command")?;
     let arguments = command.strip_prefix("docker ").context("not a docker command")?;
     manager.docker_ok(&Vec::from_iter(arguments.split(' ')))?;
     until("the result to be reset", DEFAULT_TIMEOUT, || {

@@ -236,7 +236,7 @@ fn check_iptables_variants(facts: &Facts) -> Option<Finding> {
         Finding::warning(
             FindingId::IptablesVariants,
             "there are rules of both variants of iptables, legacy and nft: packets must pass both, and each command shows only its own",
-            Advice::new("choose one, and then reboot", "update-alternatives --config iptables"),
+            Advice::new("choose one with 'update-alternatives --config iptables', and then reboot. See the legacy rules", "iptables-legacy-save"),
         )
     })
 }

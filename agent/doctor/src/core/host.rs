@@ -174,8 +174,8 @@ fn check_resources(facts: &Facts) -> Vec<Finding> {
             FindingId::Time,
             "no time service synchronizes this host's clock, and nodes whose clocks differ refuse each other's certificates",
             Advice::new(
-                "install a time service such as systemd-timesyncd, and turn it on",
-                "timedatectl set-ntp true",
+                "install a time service such as systemd-timesyncd, and run 'timedatectl set-ntp true'. See the clock",
+                "timedatectl status",
             ),
         ));
     }

@@ -23,8 +23,8 @@ async fn check_state(query: impl Future<Output = anyhow::Result<String>>) -> Opt
     let state = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
     let state = state.inspect_err(|error| tracing::debug!("the state of the backup is unknown: {error:#}"));
     let text = "the last nightly backup on this node failed";
-    let explanation = "fix the error in journalctl -u skep-backup, and repeat the backup";
-    let advice = Advice::new(explanation, "systemctl start skep-backup");
+    let explanation = "fix the error, and repeat the backup with 'systemctl start skep-backup'. See its log";
+    let advice = Advice::new(explanation, "journalctl -u skep-backup -n 50");
     (state.ok()? == "failed").then(|| Finding::warning(FindingId::Backup, text, advice))
 }
 

@@ -58,7 +58,10 @@ pub fn findings(channels: &MemberChannels, outbound: Outbound) -> Vec<Finding> {
         Some(Finding::error(
             FindingId::Clock,
             format!("the clock of this host is {text}"),
-            Advice::new(remedy, "timedatectl set-ntp true"),
+            Advice::new(
+                format!("{remedy}: 'timedatectl set-ntp true'. See it"),
+                "timedatectl status",
+            ),
         ))
     }));
     findings

@@ -15,6 +15,8 @@ use crate::volume_data::backup_labels::{BACKUP, OFF};
 use crate::volume_data::local_volumes::record;
 use crate::volume_data::records::candidates::node_reference;
 
+const LIST_JOBS: &str = "skep volume job ls";
+
 pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let now = evidence.time();
     let Some(repository) = &state.backup_repository else {
@@ -89,13 +91,12 @@ fn of_group(
             format_age(now / SECOND - at / SECOND)
         ),
     };
-    let advice = Advice::new(
-        "fix the cause first ('skep volume backup on' changes the place or the key)",
-        format!(
-            "skep volume backup create {first} --node {}",
-            node_reference(state, &node.id)
-        ),
+    let explanation = format!(
+        "fix the cause ('skep volume backup on' changes the place or the key), and repeat it with \
+         'skep volume backup create {first} --node {}'. See the last attempts",
+        node_reference(state, &node.id)
     );
+    let advice = Advice::new(explanation, LIST_JOBS);
     Some(Condition::failing(
         &object,
         Finding::warning(FindingId::VolumeBackup, text, advice),
@@ -115,11 +116,7 @@ fn password_is_unconfirmed(repository: &BackupRepository) -> Option<Finding> {
 fn prune_failed(repository: &BackupRepository) -> Option<Finding> {
     let error = &repository.prune_error;
     let text = format!("old backups of volumes could not be removed: {error}");
-    (!error.is_empty()).then(|| {
-        Finding::warning(
-            FindingId::VolumePrune,
-            text,
-            Advice::run("skep volume backup prune"),
-        )
-    })
+    let explanation = "fix the cause, and repeat it with 'skep volume backup prune'. See the last attempts";
+    let advice = Advice::new(explanation, LIST_JOBS);
+    (!error.is_empty()).then(|| Finding::warning(FindingId::VolumePrune, text, advice))
 }

@@ -88,7 +88,11 @@ fn bad_result(service_tasks: &ServiceTasks, results: &[&Run]) -> Option<Finding>
         ),
         RunState::Missed => (
             format!("service {name} missed its last run: no manager led the swarm in time"),
-            Advice::run(format!("skep cron run {name}")),
+            Advice::new("see its runs", format!("skep cron ls {name}")).or_last_resort(
+                "if it cannot wait, run it now",
+                "the time of its schedule",
+                format!("skep cron run {name}"),
+            ),
         ),
         RunState::Replaced if replaced >= MAX_REPLACED_RUNS => (
             format!("the runs of service {name} do not end before the next one replaces them"),

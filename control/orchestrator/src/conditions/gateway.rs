@@ -83,7 +83,12 @@ fn routes_without_gateway(state: &ClusterState) -> Vec<Condition> {
     let all = specs.filter(|spec| has_skep_route(&spec.labels)).map(|spec| {
         let text = format!("service {} has a route, but the gateway is off", spec.name);
         let advice = Advice::new(
-            "remove its skep.http labels; or start the gateway, which publishes ports 80 and 443",
+            "remove its skep.http labels, or start the gateway; see what it would serve",
+            "skep gateway ls",
+        )
+        .or_last_resort(
+            "if these routes may be public, start it",
+            "ports 80 and 443",
             "skep gateway on",
         );
         Condition::failing(

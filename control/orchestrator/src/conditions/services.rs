@@ -94,8 +94,9 @@ pub fn has_paused_task(state: &ClusterState, service_tasks: &ServiceTasks) -> Op
         _ => format!("{name}.{}.{}", task.node_id, task.id),
     };
     let text = format!("service {name} has a paused task on {node}");
-    let advice = Advice::new(
-        format!("resume it on {node}"),
+    let advice = Advice::new(format!("see it on {node}"), "docker ps --filter status=paused").or_last_resort(
+        format!("if nobody needs it paused, resume it on {node}"),
+        "the pause",
         format!("docker unpause {container}"),
     );
     Some(Finding::warning(FindingId::Service, text, advice))

@@ -60,12 +60,10 @@ pub fn alert_channel(_: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let channels = evidence.alert_channel.iter().map(|channel| {
         let finding = channel.error.as_ref().map(|error| {
             let text = format!("alerts cannot be sent to {}: {error}", channel.server);
-            let explanation = "fix the server, or give another address with skep alert on. Then try it";
-            Finding::warning(
-                FindingId::Alerts,
-                text,
-                Advice::new(explanation, "skep alert test"),
-            )
+            let explanation = "fix the server, or give another address with skep alert on. Then try \
+                               'skep alert test'. See the last error";
+            let advice = Advice::new(explanation, "skep alert status");
+            Finding::warning(FindingId::Alerts, text, advice)
         });
         let condition = match channel.delivered_at {
             Some(_) => Condition::working(""),

@@ -92,9 +92,15 @@ fn restored_finding(state: &ClusterState, record: &VolumeRecord, now: Timestamp)
         backup.short_id(),
         format_age((record.since - backup.at) / SECOND)
     );
-    let command = candidates::choose_node_command(state, record, &record.node_id);
-    let advice = Advice::new("check the data, then confirm it", command);
+    let advice = confirm_advice(state, record, "check the data");
     Some(Finding::warning(FindingId::VolumeRestored, text, advice))
+}
+
+fn confirm_advice(state: &ClusterState, record: &VolumeRecord, fix: &str) -> Advice {
+    let explanation = format!("{fix}; see which data exists");
+    let confirm = candidates::choose_node_command(state, record, &record.node_id);
+    let advice = Advice::new(explanation, candidates::list_command(state, record));
+    advice.or_last_resort("if the data is as intended, confirm it", "this warning", confirm)
 }
 
 /// Reports a volume in use that lacks the earlier data of its slot or of a removed service.
@@ -111,12 +117,13 @@ fn fresh_finding(state: &ClusterState, record: &VolumeRecord) -> Option<Finding>
     let missed = unrecorded::nodes(state, &record.name).into_iter();
     let missed = missed.filter(|node_id| state.name_of_node(node_id) == host);
     let mut holders = returned.chain(left.map(|other| &other.node_id)).chain(missed);
-    let confirm = candidates::choose_node_command(state, record, &record.node_id);
-    let mut advice = Advice::new("check the data, then confirm it", confirm);
+    let mut advice = confirm_advice(state, record, "check the data");
     if let Some(node_id) = holders.find(|node_id| **node_id != record.node_id) {
         let node = state.name_of_node(node_id);
         text += &format!(", which {node} has now");
-        advice = advice.or_last_resort(
+        let confirm = candidates::choose_node_command(state, record, &record.node_id);
+        let fix = format!("check the data, then confirm it with '{confirm}'");
+        advice = confirm_advice(state, record, &fix).or_last_resort(
             format!("if you need the earlier data instead, let the tasks run on {node}"),
             "the later writes",
             candidates::choose_node_command(state, record, node_id),
@@ -176,17 +183,13 @@ fn split_findings(state: &ClusterState, name: &str, users: &[(&Task, bool)]) -> 
             other.service.name,
             state.name_of_node(&other.node_id)
         );
+        let fix = "let both run on one node, or rename one volume";
         let (object, advice) = match record_of(other) {
             Some(own) if own.is_separate => return None,
-            Some(own) => {
-                let explanation =
-                    "let both run on one node, or rename one volume; or confirm that this is intended";
-                let command = candidates::choose_node_command(state, own, &own.node_id);
-                (own, Advice::new(explanation, command))
-            }
+            Some(own) => (own, confirm_advice(state, own, fix)),
             // A service that only reads has no record to confirm.
             None => {
-                let explanation = "let both run on one node, or rename one volume; see the volumes";
+                let explanation = format!("{fix}; see the volumes");
                 let advice = Advice::new(explanation, "skep volume ls").or_last_resort(
                     "if the services are meant to see different files, accept it",
                     format!("the pin of {} to its volumes", other.service.name),

@@ -285,6 +285,18 @@ fn assert_fault_is_reported(case: &Case, mut swarm: Swarm) {
     let states = swarm.states(case.kind);
     assert!(states.contains(&"failing"), "{}: {states:?}", case.kind);
     assert!(swarm.texts().len() > before.len(), "{}: {before:?}", case.kind);
+    for command in swarm.commands() {
+        assert!(changes_nothing(&command), "{}: {command}", case.kind);
+    }
+}
+
+fn changes_nothing(command: &str) -> bool {
+    let verbs = [
+        "ls", "ps", "logs", "inspect", "status", "stats", "explain", "doctor", "df", "--help",
+    ];
+    let words = Vec::from_iter(command.split_whitespace());
+    // Without a candidate, `choose` only lists them.
+    matches!(words[..], [] | ["skep", "volume", "choose", _]) || words.iter().any(|word| verbs.contains(word))
 }
 
 #[test]

@@ -184,7 +184,10 @@ fn a_rename_away_from_the_data_is_reported_until_it_is_confirmed() {
         .find(|record| record.node_id == "n2")
         .unwrap();
     assert!(
-        found.contains(&format!("confirm it: skep volume choose {} node:n2;", record.id)),
+        found.contains(&format!(
+            "confirm it with 'skep volume choose {} node:n2';",
+            record.id
+        )),
         "{found}"
     );
     confirm(&mut world, "n2");

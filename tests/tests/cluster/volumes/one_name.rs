@@ -56,7 +56,7 @@ fn members_have_a_volume_each(cluster: &Cluster) -> Result<()> {
         let text = status(manager)?;
         let command = text
             .lines()
-            .find_map(|line| line.trim().strip_prefix("run: skep "));
+            .find_map(|line| line.trim().strip_prefix("then run: skep "));
         skep(manager, &format!("{} --yes", command.context("no advice")?)).map(drop)
     };
     check_fault_among_others(manager, problem, Repair::By(&confirm))?;

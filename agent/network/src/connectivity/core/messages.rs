@@ -273,9 +273,13 @@ impl FaultFormatter<'_> {
             "unencrypted networks cross public addresses between this node and {}: others on the path can read and forge their packets",
             self.names(&peers)
         );
-        let explanation = "accept the risk with skep swarm encrypt-all off --allow-public. Or open UDP 7947 \
-                           and 7948 between the hosts, and turn encryption on from a manager";
-        let advice = Advice::new(explanation, "skep swarm encrypt-all on");
+        let explanation = "accept the risk with skep swarm encrypt-all off --allow-public, or turn encryption \
+                           on. On a manager, see which networks are encrypted";
+        let advice = Advice::new(explanation, "skep swarm encrypt-all status").or_last_resort(
+            "if UDP 7947 and 7948 are open between the hosts, encrypt all networks from a manager",
+            "some throughput",
+            "skep swarm encrypt-all on",
+        );
         Some(Finding::warning(FindingId::Unencrypted, text, advice))
     }
 

@@ -69,7 +69,7 @@ fn problem(
     };
     // The command changes nothing, because the service's other tasks may serve these ports.
     let advice = Advice::new(
-        "make it listen on 0.0.0.0 and publish that port, or publish none; see its ports",
+        "make it listen on 0.0.0.0 and publish that port, or publish none; on a manager, see its ports",
         format!("docker service inspect --pretty {name}"),
     );
     let text = format!("service {name} refuses its clients: {cause}");

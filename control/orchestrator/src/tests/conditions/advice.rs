@@ -13,7 +13,7 @@ fn a_missed_run_is_reported_only_while_it_can_be_started() {
     swarm.run("settle;service run dump;settle;advance 3000;settle");
     assert_eq!(swarm.commands(), [""; 0], "a run is in progress");
     swarm.run("task dump.1 complete;settle");
-    assert_eq!(swarm.commands(), ["skep cron run dump"]);
+    assert_eq!(swarm.commands(), ["skep cron ls dump"]);
     swarm.run("service run dump;settle");
     assert_eq!(swarm.commands(), [""; 0]);
 }

@@ -12,10 +12,7 @@ fn a_failed_dsr_test_is_reported_once_for_each_dsr_service() {
     let mut states = swarm.states("published-port");
     states.sort_unstable();
     assert_eq!(states, ["failing", "failing", "working"]);
-    assert_eq!(
-        swarm.commands(),
-        ["docker service update --detach --label-add skep.ingress.mode=mesh direct"]
-    );
+    assert_eq!(swarm.commands(), ["docker service inspect --pretty direct"]);
     swarm.run("node dsr n1 works");
     assert_eq!(swarm.states("published-port"), ["working"; 3]);
 }

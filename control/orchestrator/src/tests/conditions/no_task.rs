@@ -138,7 +138,7 @@ fn a_route_needs_a_gateway_with_a_task() {
     swarm.run("service create other --replicas 1 --label traefik.enable=true;settle");
     assert_eq!(swarm.states("route"), [""; 0]);
     swarm.run("service create web --replicas 1 --label skep.http.port=80;settle");
-    assert_eq!(swarm.commands(), ["skep gateway on"]);
+    assert_eq!(swarm.commands(), ["skep gateway ls"]);
     swarm.evidence.routes = [("web".to_string(), Vec::new())].into();
     swarm.run(
         "service create gateway --gateway --global --publish 80:80 --constraint node.labels.x==y;settle",
@@ -166,7 +166,11 @@ fn a_paused_task_does_not_serve() {
     let id = swarm.world.task("web.1").unwrap().id.to_string();
     swarm.node("n1").description.as_mut().unwrap().paused_tasks = vec![id.clone()];
     assert_eq!(swarm.states("published-port"), ["failing"]);
-    assert_eq!(swarm.commands(), [format!("docker unpause web.1.{id}")]);
+    let advice = issues(&swarm.conditions()).remove(0).finding.advice;
+    assert_eq!(
+        advice.last_resort.unwrap().command,
+        format!("docker unpause web.1.{id}")
+    );
 }
 
 #[test]
