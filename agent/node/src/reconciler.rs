@@ -315,6 +315,9 @@ impl Reconciler {
         if let Action::Create { task_id } = &action {
             self.tasks_with_files.insert(task_id.clone());
         }
+        if let Action::Drain { .. } | Action::Stop { .. } | Action::Remove { .. } = action {
+            tracing::info!(parent: &span, ?action, "ending the task");
+        }
         let worker = self.worker.clone();
         let desired = desired.clone();
         let perform = async move { (task_id, worker.perform(action, &desired).await) };
@@ -413,7 +416,7 @@ impl Reconciler {
                 files.remove(&task_id)
             };
             if let Err(error) = removed {
-                tracing::warn!(error = %chain(&error), "remove files of a task");
+                tracing::warn!(task = %task_id, error = %chain(&error), "remove files of a task");
             }
         });
     }

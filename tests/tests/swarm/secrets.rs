@@ -139,8 +139,24 @@ fn secrets_and_configs_are_files_in_memory(fixture: &Fixture) -> Result<()> {
     files_survive_agent_restart(fixture, &tasks[0])?;
     fixture.remove(&["reader"])?;
     wait_until_nothing_is_kept(fixture)?;
+    log_has_the_task_but_not_its_secret(fixture, &tasks[0])?;
     fixture.docker(&["secret", "rm", "db.password"])?;
     fixture.docker(&["config", "rm", "app.conf"])?;
+    Ok(())
+}
+
+fn log_has_the_task_but_not_its_secret(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
+    let id = task.name.rsplit('.').next().context("no task id")?;
+    let span = format!("task{{id={id}}}");
+    let log = std::fs::read_to_string(fixture.node(task.node).log("agent"))?;
+    for event in ["state=Starting", "state=Running", "ending the task"] {
+        let is_event = |line: &str| line.contains(&span) && line.contains(event);
+        ensure!(log.lines().any(is_event), "no line has {span} and {event}");
+    }
+    for node in &fixture.cluster.nodes {
+        let log = std::fs::read_to_string(node.log("agent"))?;
+        ensure!(!log.contains(PASSWORD), "{} has logged the secret", node.name());
+    }
     Ok(())
 }
 

@@ -110,14 +110,14 @@ pub fn use_loopback_when_ready(network: &Network, dir: &Path, task: &TaskAssignm
         return;
     };
     let driver = network.driver();
-    let path = dir.join(RESOLV_CONF);
+    let (path, task_id) = (dir.join(RESOLV_CONF), task.id.clone());
     tokio::spawn(async move {
         // If the wait fails, resolv.conf keeps pointing to the link-local resolver. The failure is not
         // logged: either the container has ended, or `skep status` shows the error.
         if let Ok(Ok(())) = tokio::time::timeout(RESOLVER_TIMEOUT, driver.wait_for_resolver(address)).await
             && let Err(error) = blocking(move || if_found(use_loopback(&path)).on_file("update", &path)).await
         {
-            tracing::warn!(error = %chain(&error), "a task keeps the link-local name server");
+            tracing::warn!(task = %task_id, error = %chain(&error), "a task keeps the link-local name server");
         }
     });
 }
