@@ -56,9 +56,6 @@ pub struct Run {
     /// The `job_iteration` of the run's tasks.
     #[prost(uint64, tag = "8")]
     pub iteration: u64,
-    /// Whether the run has failed because no node met its constraints.
-    #[prost(bool, tag = "9")]
-    pub had_no_node: bool,
 }
 
 enum_accessors!(Run { state / set_state: RunState });
@@ -116,8 +113,6 @@ pub struct RunService {
     /// How many runs the history keeps.
     #[prost(uint32, tag = "8")]
     pub history_limit: u32,
-    #[prost(bool, tag = "9")]
-    pub had_no_node: bool,
 }
 
 enum_accessors!(RunService {

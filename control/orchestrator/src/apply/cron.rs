@@ -86,7 +86,6 @@ fn finish_run(cron: &mut CronStatus, at: ApplyContext, c: &RunService) {
         run.state = c.state;
         run.ended_at = Some(at.now);
         run.message.clone_from(&c.message);
-        run.had_no_node = c.had_no_node;
     }
 }
 

@@ -110,7 +110,7 @@ fn failed_run_advice(service_tasks: &ServiceTasks, run: &Run) -> Advice {
         tasks.filter(|task| task.job_iteration == Some(run.iteration) && !task.status.err.is_empty());
     match failed.max_by_key(|task| task.meta.created_at) {
         Some(task) => advice(name, Some(task)),
-        None if run.had_no_node => node_advice(name),
+        None if service_tasks.is_global() => node_advice(name),
         None => log_advice(name),
     }
 }

@@ -94,7 +94,6 @@ fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunServ
         state: state.into(),
         iteration,
         message,
-        had_no_node: progress.has_no_node,
         ..RunService::default()
     }
 }
