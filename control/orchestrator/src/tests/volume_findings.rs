@@ -250,7 +250,7 @@ fn a_replacement_host_with_the_copied_data_is_no_empty_start() {
 }
 
 #[test]
-fn a_host_that_returns_with_one_of_two_volumes_is_no_harmless_choice() {
+fn the_advice_for_a_returned_host_names_the_volume_that_it_lacks() {
     let mut world = world();
     for line in [
         "service create two --volume rows --volume log --constraint node.hostname==n1",
@@ -262,13 +262,18 @@ fn a_host_that_returns_with_one_of_two_volumes_is_no_harmless_choice() {
     let mut node = node("n3");
     node.description.get_or_insert_default().hostname = "n1".to_string();
     accept(&mut world, Change::CreateNode(CreateNode { node }));
-    for (names, is_harmless) in [(&["log"][..], false), (&["log", "rows"], true)] {
+    for (names, is_complete) in [(&["log"][..], false), (&["log", "rows"], true)] {
         let records = names
             .iter()
             .flat_map(|name| local_volumes::named(&world.state, name));
         let markers = records.map(VolumeRecord::marker).collect();
         scan(&mut world, "n3", &[], markers);
         let advice = recovery_advice(&world.state, &"n1".into());
-        assert_eq!(advice.command.ends_with("node:n3"), is_harmless, "{advice}");
+        assert_eq!(
+            advice.explanation.contains("but not of"),
+            !is_complete,
+            "{advice}"
+        );
+        assert!(advice.last_resort.unwrap().command.ends_with("node:n3"));
     }
 }

@@ -69,20 +69,19 @@ fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> impl Iterator
 fn rejoin_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
-        let explanation = format!("its host has joined again with the data of {}", record.name);
+        let mut text = format!("its host has joined again with the data of {}", record.name);
         let command = candidates::choose_node_command(state, record, &replica.node_id);
         let missing = candidates::missing_on(&VolumeGroup::for_volume(state, record), &replica.node_id);
-        let Some(missing) = missing.first().map(|other| &other.name) else {
-            return Some(Advice::new(explanation, command));
-        };
-        let explanation = format!("{explanation}, but not of {missing}; see which data exists");
-        Some(
-            Advice::new(explanation, candidates::list_command(state, record)).or_last_resort(
-                "if that host has all data that is left, go on with it",
-                "the volumes that it lacks",
-                command,
-            ),
-        )
+        if let Some(missing) = missing.first() {
+            text += &format!(", but not of {}", missing.name);
+        }
+        let list = candidates::list_command(state, record);
+        let advice = Advice::new(format!("{text}; see which data exists"), list);
+        Some(advice.or_last_resort(
+            "if that host has all data that is left, go on with it",
+            "the data that it lacks",
+            command,
+        ))
     })
 }
 

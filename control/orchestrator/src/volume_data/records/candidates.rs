@@ -260,10 +260,12 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
         Reason::Split(other) if !state.may_run(&other.node_id) => choice_advice("", group, other, now),
         Reason::Split(other) if state.may_run(&record.node_id) && !record.state().is_unavailable() => {
             let [from, to] = [record, other].map(|record| node_reference(state, &record.node_id));
-            Advice::run(format!(
-                "skep volume move {} --from {from} --to {to}",
-                record.name
-            ))
+            let command = format!("skep volume move {} --from {from} --to {to}", record.name);
+            Advice::run("skep volume ls").or_last_resort(
+                "if both nodes have the right data, move one volume",
+                format!("its place on {from}"),
+                command,
+            )
         }
         Reason::NoFreeNode => free_node_advice(state, record).or_last_resort(
             "if you cannot do that, share the other volume",
