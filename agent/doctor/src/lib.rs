@@ -138,10 +138,7 @@ async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport
         Ok(response) => Ok((skep_client::decode(&response)?, Vec::new())),
         Err(error) => {
             let text = format!("the agent does not respond, so this node's tasks are not managed: {error:#}");
-            let advice = Advice::new(
-                "fix the cause, and run 'systemctl restart skep'. See its log",
-                "journalctl -u skep -n 50",
-            );
+            let advice = Advice::new("fix the cause, and restart Skep", "journalctl -u skep -n 50");
             let finding = Finding::error(FindingId::Agent, text, advice);
             Ok((AgentReport::default(), vec![finding]))
         }

@@ -316,7 +316,7 @@ impl Reconciler {
             self.tasks_with_files.insert(task_id.clone());
         }
         if let Action::Drain { .. } | Action::Stop { .. } | Action::Remove { .. } = action {
-            tracing::info!(parent: &span, ?action, "ending the task");
+            span.in_scope(|| tracing::info!(?action, "ending the task"));
         }
         let worker = self.worker.clone();
         let desired = desired.clone();

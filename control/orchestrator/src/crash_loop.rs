@@ -43,11 +43,8 @@ pub fn is_finished_worker(task: &Task) -> bool {
 
 /// Whether an ended task has got past its start. A program may exit before its node reports that it runs.
 pub fn has_started(task: &Task) -> bool {
-    let is_exit = !matches!(
-        task.status.reason(),
-        ErrorReason::StartFailed | ErrorReason::Unhealthy
-    );
-    task.ran_at.is_some() || is_exit && task.status.state() != TaskState::Rejected
+    let has_failed = [ErrorReason::StartFailed, ErrorReason::Unhealthy].contains(&task.status.reason());
+    task.ran_at.is_some() || !has_failed && task.status.state() != TaskState::Rejected
 }
 
 /// How long the task had run when it ended by itself. 0 for any other task.

@@ -58,10 +58,7 @@ pub fn findings(channels: &MemberChannels, outbound: Outbound) -> Vec<Finding> {
         Some(Finding::error(
             FindingId::Clock,
             format!("the clock of this host is {text}"),
-            Advice::new(
-                format!("{remedy}: 'timedatectl set-ntp true'. See it"),
-                "timedatectl status",
-            ),
+            Advice::new(format!("{remedy} (timedatectl set-ntp true)"), "timedatectl"),
         ))
     }));
     findings

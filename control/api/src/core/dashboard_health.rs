@@ -35,17 +35,12 @@ pub fn service_health(conditions: &[Condition]) -> BTreeMap<String, ServiceHealt
 /// Returns the findings that colour a service, but that the status omits because it lists their cause.
 pub fn effects(conditions: &[Condition]) -> Vec<Finding> {
     let mut all = Vec::new();
-    for condition in conditions
-        .iter()
-        .filter(|one| one.reporting == Reporting::ByCause)
-    {
-        if let State::Failing { findings } = &condition.state
-            && KINDS.contains(&condition.kind.as_str())
-        {
-            all.extend(findings.iter().map(|finding| Finding {
-                object: condition.object.clone(),
-                ..finding.clone()
-            }));
+    for one in conditions.iter().filter(|one| KINDS.contains(&one.kind.as_str())) {
+        if let (Reporting::ByCause, State::Failing { findings }) = (one.reporting, &one.state) {
+            for mut finding in findings.iter().cloned() {
+                finding.object.clone_from(&one.object);
+                all.push(finding);
+            }
         }
     }
     all

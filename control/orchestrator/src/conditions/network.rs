@@ -130,11 +130,8 @@ fn dsr_is_dropped(state: &ClusterState, service: &Service) -> Option<Finding> {
     let name = &service.spec.name;
     let reason = dsr_failure(state)?;
     let text = format!("service {name} has mode dsr, but replies through the entry node: {reason}");
-    let advice = Advice::new(
-        "turn off the network's source address checks; see the service's mode",
-        format!("docker service inspect --pretty {name}"),
-    )
-    .or_last_resort(
+    let fix = "turn off the network's source address checks; see the service's mode";
+    let advice = Advice::new(fix, format!("docker service inspect --pretty {name}")).or_last_resort(
         "if you cannot, set the mode back, also in the stack file",
         "direct replies",
         format!("docker service update --detach --label-add {MODE_LABEL}=mesh {name}"),

@@ -135,10 +135,7 @@ fn lacks_tasks(
     // The slot of a global service needs no task after its node has stopped qualifying.
     let is_open = |slot: &&Slot| !slot.is_satisfied() && (!is_global || slot.live().is_some());
     // `keeps_crashing` reports these slots, also during their restart delay.
-    let is_restarting = |slot: &Slot| {
-        slot.crash_loop(now)
-            .is_some_and(|crashes| crashes.uptime.is_some())
-    };
+    let is_restarting = |slot: &Slot| slot.crash_loop(now).is_some_and(|one| one.uptime.is_some());
     let open = || slots.iter().filter(is_open).filter(|slot| !is_restarting(slot));
     let obstacles = open().filter_map(|slot| slot.obstacle(state, now));
     let obstacle = obstacles.max_by_key(|task| (should_run(task), task.status.timestamp));

@@ -76,10 +76,7 @@ pub fn ipv6_refused_warning(service: &str, cause: &str) -> Problem {
     let text = format!("service {service} refuses IPv6 clients: it {cause}");
     let command = format!("docker service update --detach --label-add {LABEL}=false {service}");
     let explanation = "make it listen on [::]. On a manager, look for its address in its log";
-    let advice = Advice::new(explanation, format!("docker service logs --tail 20 {service}")).or_last_resort(
-        "if it cannot, turn IPv6 off for it",
-        "its IPv6 clients",
-        command,
-    );
+    let advice = Advice::new(explanation, format!("docker service logs --tail 20 {service}"));
+    let advice = advice.or_last_resort("if it cannot, turn IPv6 off for it", "its IPv6 clients", command);
     Problem::warning(FindingId::Ipv4Only, text, advice).of_service(service)
 }
