@@ -17,9 +17,9 @@ pub const ADMITTED_WITHOUT_DF: u32 = 1;
 /// itself, because it never sees the requests to host-mode ports. `source_ports.rs` also uses the mark, for
 /// the replies to a task's own datagrams.
 pub const REPLY_ONLY_MARK: u32 = 0x736b_0072;
-/// The mark for a packet from a [`crate::Workload::CONFINED`] container to a node or a floating IP. If the
-/// destination port is published, the node's firewall translates the source to an address that no node has.
-/// Otherwise the connection would come from the node's address, which the gateway's allow lists admit.
+/// The mark for a packet from a [`crate::WorkloadFlags::CONFINED`] container to a node or a floating IP. If
+/// the destination port is published, the node's firewall translates the source to an address that no node
+/// has. Otherwise the connection would come from the node's address, which the gateway's allow lists admit.
 pub const CONFINED_MARK: u32 = 0x736b_0063;
 /// The mark for any packet that a confined container sends to one of Docker's bridges. The firewall sets it,
 /// and then decides whether the packet counts as one with [`CONFINED_MARK`].

@@ -16,8 +16,8 @@ const DEFAULT_SUBJECT: u64 = 1;
 pub const POLICY_OVERLAY: u32 = 1;
 /// The endpoint has egress rules.
 pub const POLICY_EGRESS: u32 = 2;
-/// The endpoint has the flag [`Workload::CONFINED`]. In a value of `RESTRICTED_PORTS`, the same bit means
-/// that confined endpoints may not connect to that port.
+/// The endpoint has the flag [`WorkloadFlags::CONFINED`]. In a value of `RESTRICTED_PORTS`, the same bit
+/// means that confined endpoints may not connect to that port.
 pub const POLICY_CONFINED: u32 = 4;
 /// Set on every endpoint while any published port is closed to all containers. In a value of
 /// `RESTRICTED_PORTS`, the same bit marks such a port.
@@ -42,65 +42,73 @@ pub struct Workload {
     pub service: u64,
     /// The identity of the stack. Equal to `service` outside of a stack.
     pub stack: u64,
-    pub flags: u32,
+    pub flags: WorkloadFlags,
     pub pad: u32,
 }
 
-impl Workload {
-    /// Only the sources in `RULES` may connect to the endpoint.
-    pub const INGRESS_RULES: u32 = 1;
-    /// The endpoint may connect only to the listed destinations outside its networks. This flag is set only
-    /// on the endpoint's own node.
-    pub const EGRESS_RULES: u32 = 2;
-    /// Violations of the ingress rules are only reported.
-    pub const INGRESS_AUDIT: u32 = 4;
-    /// Violations of the egress rules are only reported.
-    pub const EGRESS_AUDIT: u32 = 1 << 14;
-    /// Stacks cannot connect to each other on the endpoint's network.
-    pub const ISOLATED: u32 = 8;
-    /// Like `ISOLATED`, but violations are only reported.
-    pub const ISOLATED_AUDIT: u32 = 16;
-    /// The endpoint may open connections to other stacks, even on an `ISOLATED` network.
-    pub const PROXY: u32 = 32;
-    /// The endpoint is Skep's gateway, to which ingress rules and isolation do not apply.
-    pub const GATEWAY: u32 = 64;
-    /// Published ports and the gateway treat the container like an outside client. This flag is set only on
-    /// the container's own node.
-    pub const CONFINED: u32 = 128;
-    /// The container would be `CONFINED` if all its rules were enforced. Violations are only reported.
-    pub const CONFINED_AUDIT: u32 = 1 << 15;
-    /// The container was already running when network policy began to apply to it. Its connections from
-    /// before that time may have no entry in the flow table.
-    pub const TRACKED_LATE: u32 = 256;
-    /// Set together with `TRACKED_LATE`, until user space has added flows for the container's TCP connections.
-    pub const UNTRACKED_TCP: u32 = 512;
-    /// The endpoint is a gateway that may connect only to the ports in [`RuleKey::ROUTES`].
-    pub const ROUTES_ONLY: u32 = 1 << 16;
-    /// The endpoint is on another node, which decides whether it may connect to the gateway. This flag is set
-    /// only on isolated networks.
-    pub const REMOTE: u32 = 1 << 17;
-    /// The endpoint's egress rules are the swarm's default. See [`Self::egress_subject`].
-    pub const DEFAULT_EGRESS: u32 = 1 << 20;
-    /// The flags that make the data plane check and track the endpoint's traffic.
-    pub const ANY_POLICY: u32 = Self::INGRESS_RULES
-        | Self::EGRESS_RULES
-        | Self::ISOLATED
-        | Self::ISOLATED_AUDIT
-        | Self::CONFINED
-        | Self::CONFINED_AUDIT
-        | Self::ROUTES_ONLY;
+bitflags::bitflags! {
+    /// The rules that apply to an endpoint.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct WorkloadFlags: u32 {
+        /// Only the sources in `RULES` may connect to the endpoint.
+        const INGRESS_RULES = 1;
+        /// The endpoint may connect only to the listed destinations outside its networks. This flag is set
+        /// only on the endpoint's own node.
+        const EGRESS_RULES = 2;
+        /// Violations of the ingress rules are only reported.
+        const INGRESS_AUDIT = 4;
+        /// Violations of the egress rules are only reported.
+        const EGRESS_AUDIT = 1 << 14;
+        /// Stacks cannot connect to each other on the endpoint's network.
+        const ISOLATED = 8;
+        /// Like `ISOLATED`, but violations are only reported.
+        const ISOLATED_AUDIT = 16;
+        /// The endpoint may open connections to other stacks, even on an `ISOLATED` network.
+        const PROXY = 32;
+        /// The endpoint is Skep's gateway, to which ingress rules and isolation do not apply.
+        const GATEWAY = 64;
+        /// Published ports and the gateway treat the container like an outside client. This flag is set only
+        /// on the container's own node.
+        const CONFINED = 128;
+        /// The container would be `CONFINED` if all its rules were enforced. Violations are only reported.
+        const CONFINED_AUDIT = 1 << 15;
+        /// The container was already running when network policy began to apply to it. Its connections from
+        /// before that time may have no entry in the flow table.
+        const TRACKED_LATE = 256;
+        /// Set together with `TRACKED_LATE`, until user space has added flows for the container's TCP
+        /// connections.
+        const UNTRACKED_TCP = 512;
+        /// The endpoint is a gateway that may connect only to the ports in [`RuleKey::ROUTES`].
+        const ROUTES_ONLY = 1 << 16;
+        /// The endpoint is on another node, which decides whether it may connect to the gateway. This flag is
+        /// set only on isolated networks.
+        const REMOTE = 1 << 17;
+        /// The endpoint's egress rules are the swarm's default. See [`Workload::egress_subject`].
+        const DEFAULT_EGRESS = 1 << 20;
+        /// The flags that make the data plane check and track the endpoint's traffic.
+        const ANY_POLICY = Self::INGRESS_RULES.bits()
+            | Self::EGRESS_RULES.bits()
+            | Self::ISOLATED.bits()
+            | Self::ISOLATED_AUDIT.bits()
+            | Self::CONFINED.bits()
+            | Self::CONFINED_AUDIT.bits()
+            | Self::ROUTES_ONLY.bits();
+    }
+}
 
+impl Workload {
     /// Whether any of the flags is set.
     #[inline(always)]
-    pub const fn has(&self, flags: u32) -> bool {
-        self.flags & flags != 0
+    pub const fn has(&self, flags: WorkloadFlags) -> bool {
+        self.flags.intersects(flags)
     }
 
     /// The identity under which the endpoint's egress rules are stored. All services with the swarm's default
     /// share one copy of it. Resolved addresses always belong to the service itself.
     #[inline(always)]
     pub const fn egress_subject(&self) -> u64 {
-        if self.has(Self::DEFAULT_EGRESS) {
+        if self.has(WorkloadFlags::DEFAULT_EGRESS) {
             DEFAULT_SUBJECT
         } else {
             self.service

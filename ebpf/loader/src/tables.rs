@@ -118,11 +118,12 @@ pub struct Policy {
     /// `egress_networks` that lie within such a network apply to it.
     pub egress_exclusions: BTreeSet<(u64, IpNet)>,
     pub restricted_ports: Vec<RestrictedPort>,
-    /// The host-mode ports of all nodes. They are closed to [`Workload::CONFINED`] containers over IPv6.
+    /// The host-mode ports of all nodes. They are closed to [`crate::WorkloadFlags::CONFINED`] containers
+    /// over IPv6.
     pub host_ports: BTreeSet<(Protocol, u16)>,
 }
 
-/// A published port with an allow list. It is closed to [`Workload::CONFINED`] containers.
+/// A published port with an allow list. It is closed to [`crate::WorkloadFlags::CONFINED`] containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestrictedPort {
     pub protocol: Protocol,

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use skep_ebpf_common::{
     Address, ENDPOINT_POLICY, EgressKey, EndpointKey, EndpointValue, HOST_MODE_PORT, MAX_PORT_RANGES,
     POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED,
-    POLICY_PROTECTED_AUDIT, PortRange, Ports, PublishedKey, RuleKey, Workload,
+    POLICY_PROTECTED_AUDIT, PortRange, Ports, PublishedKey, RuleKey, Workload, WorkloadFlags,
 };
 
 use crate::core::map_contents::{Contents, address, endpoint_key, flag_if};
@@ -88,7 +88,7 @@ fn add_workloads(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) 
     }
     let with_policy = workloads
         .iter()
-        .filter(|(_, workload)| workload.has(Workload::ANY_POLICY));
+        .filter(|(_, workload)| workload.has(WorkloadFlags::ANY_POLICY));
     let networks: BTreeSet<u32> = with_policy.map(|(key, _)| key.network).collect();
     workloads.retain(|key, _| networks.contains(&key.network) && contents.endpoints.contains_key(key));
     for (key, workload) in &mut workloads {
@@ -110,14 +110,14 @@ fn is_same_endpoint(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey)
     desired.is_some() && desired == actual.endpoints.get(key).map(location)
 }
 
-/// Returns the flags of a local container that was already running before policy applied to it, or 0.
-fn late_flags(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> u32 {
-    const LATE: u32 = Workload::TRACKED_LATE | Workload::UNTRACKED_TCP;
+/// Returns the flags of a local container that was already running before policy applied to it.
+fn late_flags(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> WorkloadFlags {
+    const LATE: WorkloadFlags = WorkloadFlags::TRACKED_LATE.union(WorkloadFlags::UNTRACKED_TCP);
     let local = actual.endpoints.get(key).filter(|endpoint| endpoint.ifindex != 0);
     match local.filter(|_| is_same_endpoint(contents, actual, key)) {
-        None => 0,
+        None => WorkloadFlags::empty(),
         Some(endpoint) if endpoint.flags & ENDPOINT_POLICY == 0 => LATE,
-        Some(_) => actual.workloads.get(key).map_or(0, |old| old.flags & LATE),
+        Some(_) => actual.workloads.get(key).copied().unwrap_or_default().flags & LATE,
     }
 }
 
@@ -129,11 +129,11 @@ fn set_flags(contents: &mut Contents) {
     let workloads = &contents.workloads;
     let sender_flags = |network: u32, address: Address| {
         let workload = workloads.get(&EndpointKey { network, address });
-        let has = |flags: u32| workload.is_some_and(|workload| workload.has(flags));
-        flag_if(has(Workload::ANY_POLICY), POLICY_OVERLAY)
-            | flag_if(has(Workload::EGRESS_RULES), POLICY_EGRESS)
-            | flag_if(has(Workload::CONFINED), POLICY_CONFINED)
-            | flag_if(has(Workload::CONFINED_AUDIT), POLICY_CONFINED_AUDIT)
+        let has = |flags| workload.is_some_and(|workload| workload.has(flags));
+        flag_if(has(WorkloadFlags::ANY_POLICY), POLICY_OVERLAY)
+            | flag_if(has(WorkloadFlags::EGRESS_RULES), POLICY_EGRESS)
+            | flag_if(has(WorkloadFlags::CONFINED), POLICY_CONFINED)
+            | flag_if(has(WorkloadFlags::CONFINED_AUDIT), POLICY_CONFINED_AUDIT)
             | protected
     };
     for interface in contents.interfaces.values_mut() {
@@ -149,7 +149,7 @@ fn set_flags(contents: &mut Contents) {
             .into();
     }
     for (key, workload) in workloads {
-        if workload.has(Workload::ANY_POLICY)
+        if workload.has(WorkloadFlags::ANY_POLICY)
             && let Some(endpoint) = contents.endpoints.get_mut(key)
         {
             endpoint.flags |= ENDPOINT_POLICY;

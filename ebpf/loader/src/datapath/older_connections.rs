@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use skep_ebpf_common::{ENDPOINT_LEAF, ENDPOINT_POLICY, EndpointKey, Workload};
+use skep_ebpf_common::{ENDPOINT_LEAF, ENDPOINT_POLICY, EndpointKey, WorkloadFlags};
 
 use super::{Datapath, DatapathError, FlowTables};
 use crate::core::link_local::link_local_address;
@@ -17,7 +17,7 @@ impl Datapath {
         let key = endpoint_key(vni, ip);
         let workload = self.maps.contents.workloads.actual.get(&key);
         self.has_flag(&key, ENDPOINT_POLICY)
-            && workload.is_some_and(|workload| workload.has(Workload::UNTRACKED_TCP))
+            && workload.is_some_and(|workload| workload.has(WorkloadFlags::UNTRACKED_TCP))
     }
 
     /// Adds flows for a container's `connections` with other endpoints of the network. `own` are the
@@ -62,7 +62,7 @@ impl Datapath {
             if self.has_flag(&key, ENDPOINT_LEAF)
                 && let Some(mut workload) = self.maps.contents.workloads.actual.get(&key).copied()
             {
-                workload.flags &= !Workload::UNTRACKED_TCP;
+                workload.flags.remove(WorkloadFlags::UNTRACKED_TCP);
                 self.maps.contents.workloads.write(key, workload)?;
             }
         }

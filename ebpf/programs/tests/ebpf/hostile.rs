@@ -123,12 +123,14 @@ fn masquerade(lab: &Lab, node: usize) {
 fn protect(lab: &mut Lab, container: usize) {
     for address in HOSTILE.map(|[app, _]| app).into_iter().chain([PROTECTED]) {
         let identity = u64::from(address.to_bits());
-        let workload = Workload {
+        let mut workload = Workload {
             service: identity,
             stack: identity,
-            flags: u32::from(address == PROTECTED) * Workload::INGRESS_RULES,
-            pad: 0,
+            ..Workload::default()
         };
+        if address == PROTECTED {
+            workload.flags = WorkloadFlags::INGRESS_RULES;
+        }
         lab.tables
             .policy
             .workloads

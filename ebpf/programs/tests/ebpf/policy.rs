@@ -50,7 +50,7 @@ fn lab(mut lab: Lab, db_node: usize) -> Lab {
     for (container, node) in [(WEB, 0), (BLOG, 0), (DB, db_node)] {
         lab.container(node, &[(APP, address(container))]);
         lab.add_ipv6_address(container, 0, address_v6(container));
-        set_flags(&mut lab, container, 0);
+        set_flags(&mut lab, container, WorkloadFlags::empty());
     }
     lab.tables.services = vec![ServiceEntry {
         vni: APP,
@@ -61,7 +61,7 @@ fn lab(mut lab: Lab, db_node: usize) -> Lab {
     lab
 }
 
-fn set_flags(lab: &mut Lab, container: usize, flags: u32) {
+fn set_flags(lab: &mut Lab, container: usize, flags: WorkloadFlags) {
     let workload = Workload {
         service: identity(container),
         stack: identity(container),
@@ -90,7 +90,7 @@ fn allow(lab: &mut Lab, container: usize, peer: u64, port: u16) {
 
 /// Lets only `WEB` connect to `DB`.
 fn protect_db(lab: &mut Lab) {
-    set_flags(lab, DB, Workload::INGRESS_RULES);
+    set_flags(lab, DB, WorkloadFlags::INGRESS_RULES);
     allow(lab, DB, identity(WEB), DB_PORT);
 }
 
@@ -295,9 +295,13 @@ fn a_server_does_not_keep_a_forbidden_udp_exchange_open() {
 #[test]
 fn a_confined_container_needs_a_rule_for_the_gateway() {
     let mut lab = lab(Lab::with_passive_peer(), 0);
-    set_flags(&mut lab, DB, Workload::GATEWAY);
-    set_flags(&mut lab, BLOG, Workload::CONFINED);
-    set_flags(&mut lab, WEB, Workload::CONFINED | Workload::EGRESS_RULES);
+    set_flags(&mut lab, DB, WorkloadFlags::GATEWAY);
+    set_flags(&mut lab, BLOG, WorkloadFlags::CONFINED);
+    set_flags(
+        &mut lab,
+        WEB,
+        WorkloadFlags::CONFINED | WorkloadFlags::EGRESS_RULES,
+    );
     allow(&mut lab, WEB, RuleKey::GATEWAY, 80);
     lab.sync();
     for (container, port, expected) in [
@@ -320,7 +324,7 @@ fn router_does_not_bypass_rules() {
         networks: vec![routed],
     }];
     protect_db(&mut lab);
-    set_flags(&mut lab, WEB, Workload::EGRESS_RULES);
+    set_flags(&mut lab, WEB, WorkloadFlags::EGRESS_RULES);
     lab.sync();
     let behind = Ipv4Addr::new(192, 168, 7, 1);
     let router_mac = container_frame(address(BLOG), behind, TCP, 80).source_mac;

@@ -38,7 +38,7 @@ fn restrict(lab: &mut Lab) {
         let workload = Workload {
             service,
             stack: service,
-            flags: Workload::INGRESS_RULES,
+            flags: WorkloadFlags::INGRESS_RULES,
             pad: 0,
         };
         lab.tables

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_ebpf_loader::{CONFINED_SENDER_MARK, Tables, Workload};
+use skep_ebpf_loader::{CONFINED_SENDER_MARK, Tables, WorkloadFlags};
 
 use crate::core::endpoint::Endpoints;
 use crate::core::interface_names::InterfaceNames;
@@ -45,7 +45,7 @@ pub fn confined_ports(ports: &BridgePorts, locals: &Endpoints, tables: &Tables) 
             .policy
             .workloads
             .get(&(local.vni, IpAddr::V4(local.address)));
-        workload.is_some_and(|workload| workload.flags & Workload::CONFINED != 0)
+        workload.is_some_and(|workload| workload.flags.contains(WorkloadFlags::CONFINED))
     });
     let found = confined.filter_map(|local| ports.get(&local.ifindex));
     found.flatten().copied().collect()
@@ -103,6 +103,8 @@ fn sender_rules(tables: &Tables, published: &BTreeSet<Port>) -> String {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use skep_ebpf_loader::Workload;
+
     use super::*;
     use crate::core::endpoint::ConnectedEndpoint;
     use crate::links::core::interfaces::Link;
@@ -129,7 +131,7 @@ mod tests {
         };
         let mut tables = Tables::default();
         let mut locals = Endpoints::new();
-        let (enforced, audited) = (Workload::CONFINED, Workload::CONFINED_AUDIT);
+        let (enforced, audited) = (WorkloadFlags::CONFINED, WorkloadFlags::CONFINED_AUDIT);
         for (number, flags) in [(1_u8, enforced), (2, audited), (3, enforced)] {
             let local = ConnectedEndpoint {
                 network_id: "app".into(),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_dns::Egress;
-use skep_ebpf_loader::{MAX_PORT_RANGES, Policy, PortRange, RuleKey, Workload};
+use skep_ebpf_loader::{MAX_PORT_RANGES, Policy, PortRange, RuleKey, Workload, WorkloadFlags};
 use skep_model::policy::{EGRESS_LABEL, audits, egress_rules_of, isolation};
 use skep_model::policy_rules::{Destination, Source, full_names};
 use skep_model::{
@@ -113,11 +113,11 @@ impl Isolation {
             .collect()
     }
 
-    fn flag(&self) -> u32 {
+    fn flag(&self) -> WorkloadFlags {
         if self.audit {
-            Workload::ISOLATED_AUDIT
+            WorkloadFlags::ISOLATED_AUDIT
         } else {
-            Workload::ISOLATED
+            WorkloadFlags::ISOLATED
         }
     }
 }
@@ -130,28 +130,28 @@ struct Endpoint<'a> {
     /// The endpoint's task, if it runs on this node.
     task: Option<&'a TaskAssignment>,
     /// The isolation flags of all networks of the endpoint's container, if it runs on this node.
-    container_isolation: u32,
+    container_isolation: WorkloadFlags,
     is_remote: bool,
 }
 
 impl Endpoint<'_> {
-    /// Returns the `Workload` flags that result from the container's networks and egress rules.
-    fn network_flags(&self, isolated: &IsolatedNetworks<'_>) -> u32 {
-        let own = isolated.get(&self.network.network_id).map_or(0, Isolation::flag);
+    /// Returns the flags that result from the container's networks and egress rules.
+    fn network_flags(&self, isolated: &IsolatedNetworks<'_>) -> WorkloadFlags {
+        let own = isolated.get(&self.network.network_id).map(Isolation::flag);
         let by_egress = match self.workload.filter(|owner| owner.egress.is_some()) {
-            Some(owner) if owner.audits_egress => Workload::ISOLATED_AUDIT,
-            Some(_) => Workload::ISOLATED,
-            None => 0,
+            Some(owner) if owner.audits_egress => WorkloadFlags::ISOLATED_AUDIT,
+            Some(_) => WorkloadFlags::ISOLATED,
+            None => WorkloadFlags::empty(),
         };
         let restrictions = self.container_isolation | by_egress;
-        let confinement = if restrictions == 0 || self.workload.is_none_or(|owner| owner.is_gateway) {
-            0
-        } else if restrictions & Workload::ISOLATED != 0 {
-            Workload::CONFINED
+        let confinement = if restrictions.is_empty() || self.workload.is_none_or(|owner| owner.is_gateway) {
+            WorkloadFlags::empty()
+        } else if restrictions.contains(WorkloadFlags::ISOLATED) {
+            WorkloadFlags::CONFINED
         } else {
-            Workload::CONFINED_AUDIT
+            WorkloadFlags::CONFINED_AUDIT
         };
-        own | confinement
+        own.unwrap_or_default() | confinement
     }
 }
 
@@ -175,7 +175,7 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
             |workload: &WorkloadAssignment| workload.ingress.is_some() || workload.egress.is_some();
         endpoint.workload.is_none_or(has_rules)
             || endpoint.workload.is_some_and(follows_routes)
-            || endpoint.network_flags(&isolated) != 0
+            || !endpoint.network_flags(&isolated).is_empty()
     };
     let vnis: BTreeSet<u32> = endpoints
         .iter()
@@ -204,14 +204,14 @@ pub fn compile(assignments: &Assignments, locals: &BTreeMap<String, ConnectedEnd
         let mut workload = *entry.or_insert_with(|| add_rules(&mut policy, owner));
         workload.flags |= endpoint.network_flags(&isolated);
         if follows_routes(owner) {
-            workload.flags |= Workload::ROUTES_ONLY;
+            workload.flags |= WorkloadFlags::ROUTES_ONLY;
         }
         let isolation = isolated.get(&endpoint.network.network_id);
         if isolation.is_some_and(|isolation| isolation.proxies.contains(&workload.service)) {
-            workload.flags |= Workload::PROXY;
+            workload.flags |= WorkloadFlags::PROXY;
         }
         if isolation.is_some() && endpoint.is_remote {
-            workload.flags |= Workload::REMOTE;
+            workload.flags |= WorkloadFlags::REMOTE;
         }
         if let Some(task) = endpoint.task.filter(|_| owner.egress.is_some()) {
             add_host_ports(&mut policy, workload.service, task);
@@ -252,7 +252,7 @@ fn endpoints<'a>(
                 addresses: endpoint.addresses.iter().map(|address| address.ip()).collect(),
                 workload: endpoint.workload.as_ref(),
                 task: None,
-                container_isolation: 0,
+                container_isolation: WorkloadFlags::empty(),
                 is_remote: true,
             });
         }
@@ -268,7 +268,7 @@ fn endpoints<'a>(
             local_owners.insert(key, (task.workload.as_ref(), Some(task)));
         }
     }
-    let mut by_container: BTreeMap<u32, u32> = BTreeMap::new();
+    let mut by_container: BTreeMap<u32, WorkloadFlags> = BTreeMap::new();
     for local in locals.values() {
         if let Some(isolation) = isolated.get(&local.network_id) {
             *by_container.entry(local.container).or_default() |= isolation.flag();
@@ -282,7 +282,7 @@ fn endpoints<'a>(
             addresses: local.addresses().collect(),
             workload,
             task,
-            container_isolation: by_container.get(&local.container).copied().unwrap_or(0),
+            container_isolation: by_container.get(&local.container).copied().unwrap_or_default(),
             is_remote: false,
         })
     }));
@@ -293,16 +293,16 @@ fn endpoints<'a>(
 /// flags of its networks.
 fn add_rules(policy: &mut Policy, owner: &WorkloadAssignment) -> Workload {
     let [service, stack] = identities(owner);
-    let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
+    let flag = |is_set: bool, flag| if is_set { flag } else { WorkloadFlags::empty() };
     let workload = Workload {
         service,
         stack,
-        flags: flag(owner.ingress.is_some(), Workload::INGRESS_RULES)
-            | flag(owner.egress.is_some(), Workload::EGRESS_RULES)
-            | flag(owner.has_default_egress, Workload::DEFAULT_EGRESS)
-            | flag(owner.audits_ingress, Workload::INGRESS_AUDIT)
-            | flag(owner.audits_egress, Workload::EGRESS_AUDIT)
-            | flag(owner.is_gateway, Workload::GATEWAY),
+        flags: flag(owner.ingress.is_some(), WorkloadFlags::INGRESS_RULES)
+            | flag(owner.egress.is_some(), WorkloadFlags::EGRESS_RULES)
+            | flag(owner.has_default_egress, WorkloadFlags::DEFAULT_EGRESS)
+            | flag(owner.audits_ingress, WorkloadFlags::INGRESS_AUDIT)
+            | flag(owner.audits_egress, WorkloadFlags::EGRESS_AUDIT)
+            | flag(owner.is_gateway, WorkloadFlags::GATEWAY),
         pad: 0,
     };
     let mut allow = |subject, peer, ports| {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use skep_dns::{Observer, ResolvedName};
-use skep_ebpf_loader::{Datapath, DatapathError, Policy, ResolvedAddresses, Workload};
+use skep_ebpf_loader::{Datapath, DatapathError, Policy, ResolvedAddresses, WorkloadFlags};
 use tokio::sync::broadcast;
 
 use crate::policy::core::dns_event::DnsEvent;
@@ -40,7 +40,7 @@ impl DnsObserver {
     /// `policy` takes effect, so that no allowed connection is refused in between.
     pub fn prepare_for(&self, policy: &Policy) -> Result<(), DatapathError> {
         let workloads = policy.workloads.values();
-        let with_rules = workloads.filter(|workload| workload.has(Workload::EGRESS_RULES));
+        let with_rules = workloads.filter(|workload| workload.has(WorkloadFlags::EGRESS_RULES));
         let services = with_rules.map(|workload| workload.service).collect();
         let earlier = self.earlier.lock().set_services_with_rules(services);
         for (service, answers) in earlier {

@@ -8,7 +8,7 @@ use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
     DropReason, FIN, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue,
-    RuleKey, SEEN, Sample, ViolationKey, Workload,
+    RuleKey, SEEN, Sample, ViolationKey, Workload, WorkloadFlags,
 };
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
@@ -284,7 +284,7 @@ fn starts_flow<A: Family>(headers: &Headers<A>, path: &Path<A>, client: &Workloa
         // may have arrived before policy applied to the container. Such a reply must not create a flow,
         // because the rules may forbid the request.
         _ => {
-            !client.has(Workload::TRACKED_LATE)
+            !client.has(WorkloadFlags::TRACKED_LATE)
                 || !is_client_and_server(headers.tuple.destination_port_be, headers.tuple.source_port_be)
         }
     }
@@ -348,9 +348,10 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
 fn may_be_older<A: Family>(scratch: &Scratch<A>, decision: Decision, local: LocalEnds) -> bool {
     let policy = &scratch.policy;
     if decision.violates(DropReason::EgressRule) {
-        policy.path.destination_be == policy.path.receiver_be && policy.client.has(Workload::UNTRACKED_TCP)
+        policy.path.destination_be == policy.path.receiver_be
+            && policy.client.has(WorkloadFlags::UNTRACKED_TCP)
     } else {
-        !local.has_receiver() || policy.server.has(Workload::UNTRACKED_TCP)
+        !local.has_receiver() || policy.server.has(WorkloadFlags::UNTRACKED_TCP)
     }
 }
 

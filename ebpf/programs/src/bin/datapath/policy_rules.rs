@@ -2,7 +2,9 @@
 //! and `policy.rs` applies the decision to packets.
 
 use aya_ebpf::maps::lpm_trie::Key;
-use skep_ebpf_common::{Address, DropReason, EgressKey, RESOLVED_LIFETIME_S, RuleKey, Workload, is_public};
+use skep_ebpf_common::{
+    Address, DropReason, EgressKey, RESOLVED_LIFETIME_S, RuleKey, Workload, WorkloadFlags, is_public,
+};
 use skep_ebpf_programs::policy_decision::Decision;
 
 use crate::family::Family;
@@ -72,8 +74,9 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     let is_outside = address_be != endpoint_be;
     scratch.policy.destination = EgressKey::new(scratch.policy.client.service, address_be.address());
     let client = &scratch.policy.client;
-    let egress_violation = Decision::violation(DropReason::EgressRule, client.has(Workload::EGRESS_AUDIT));
-    let has_egress_rules = client.has(Workload::EGRESS_RULES);
+    let egress_violation =
+        Decision::violation(DropReason::EgressRule, client.has(WorkloadFlags::EGRESS_AUDIT));
+    let has_egress_rules = client.has(WorkloadFlags::EGRESS_RULES);
     let mut egress = Decision::ALLOW;
     if has_egress_rules && is_outside {
         let found = allows_egress(scratch, port);
@@ -83,9 +86,9 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     }
     // Through the HTTP gateway, a client could reach every service that has an HTTP route, and so bypass its
     // own restrictions. A restricted client therefore needs an egress rule that names the gateway.
-    if scratch.policy.server.has(Workload::GATEWAY) {
+    if scratch.policy.server.has(WorkloadFlags::GATEWAY) {
         // That rule overrides the network's isolation. Only the client's node knows it.
-        if scratch.policy.client.has(Workload::REMOTE)
+        if scratch.policy.client.has(WorkloadFlags::REMOTE)
             || (has_egress_rules
                 && allows(
                     scratch,
@@ -100,8 +103,10 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
             egress = egress_violation;
         }
         let client = &scratch.policy.client;
-        if client.has(Workload::CONFINED | Workload::CONFINED_AUDIT) && !client.has(Workload::PROXY) {
-            let is_audited = !client.has(Workload::CONFINED);
+        if client.has(WorkloadFlags::CONFINED | WorkloadFlags::CONFINED_AUDIT)
+            && !client.has(WorkloadFlags::PROXY)
+        {
+            let is_audited = !client.has(WorkloadFlags::CONFINED);
             egress = egress.stricter(Decision::violation(DropReason::Isolated, is_audited));
         }
     }
@@ -121,15 +126,15 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
     if !is_between_endpoints || client.service == server.service {
         return Decision::ALLOW;
     }
-    if client.has(Workload::GATEWAY) {
+    if client.has(WorkloadFlags::GATEWAY) {
         let subject = server.service;
-        if client.has(Workload::ROUTES_ONLY) && !allows(scratch, subject, RuleKey::ROUTES, port) {
+        if client.has(WorkloadFlags::ROUTES_ONLY) && !allows(scratch, subject, RuleKey::ROUTES, port) {
             return Decision::deny(DropReason::NotRouted);
         }
         return Decision::ALLOW;
     }
     let mut decision = Decision::ALLOW;
-    if server.has(Workload::INGRESS_RULES) {
+    if server.has(WorkloadFlags::INGRESS_RULES) {
         // A matching ingress rule overrides the network's isolation: it admits even a client from another
         // stack.
         let subject = server.service;
@@ -140,19 +145,19 @@ fn ingress_decision<A: Family>(scratch: &mut Scratch<A>, port: u32) -> Decision 
         }
         decision = Decision::violation(
             DropReason::IngressRule,
-            scratch.policy.server.has(Workload::INGRESS_AUDIT),
+            scratch.policy.server.has(WorkloadFlags::INGRESS_AUDIT),
         );
     }
     let client = &scratch.policy.client;
     let server = &scratch.policy.server;
     let flags = client.flags | server.flags;
-    let is_isolated = flags & (Workload::ISOLATED | Workload::ISOLATED_AUDIT) != 0;
-    if !is_isolated || client.stack == server.stack || client.has(Workload::PROXY) {
+    let is_isolated = flags.intersects(WorkloadFlags::ISOLATED | WorkloadFlags::ISOLATED_AUDIT);
+    if !is_isolated || client.stack == server.stack || client.has(WorkloadFlags::PROXY) {
         return decision;
     }
     decision.stricter(Decision::violation(
         DropReason::Isolated,
-        flags & Workload::ISOLATED == 0,
+        !flags.contains(WorkloadFlags::ISOLATED),
     ))
 }
 

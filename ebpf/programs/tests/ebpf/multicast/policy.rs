@@ -17,7 +17,7 @@ fn identity(container: usize) -> u64 {
 }
 
 /// Makes each container a service and a stack of its own, with these flags.
-fn set_flags(lab: &mut Lab, flags: [u32; 3]) {
+fn set_flags(lab: &mut Lab, flags: [WorkloadFlags; 3]) {
     for (container, flags) in flags.into_iter().enumerate() {
         let workload = Workload {
             service: identity(container),
@@ -48,7 +48,7 @@ fn allow(lab: &mut Lab, container: usize, port: u16) {
 /// Nobody may connect to `SENDER`. It may send to `PORT` of `FIRST`, and to another port of `SECOND`.
 fn closed_lab() -> Lab {
     let mut lab = lab(Lab::new(1));
-    set_flags(&mut lab, [Workload::INGRESS_RULES; 3]);
+    set_flags(&mut lab, [WorkloadFlags::INGRESS_RULES; 3]);
     allow(&mut lab, FIRST, PORT);
     allow(&mut lab, SECOND, PORT + 1);
     lab.sync();
@@ -100,7 +100,7 @@ fn a_removed_rule_ends_the_replies() {
 #[test]
 fn isolation_stops_multicast_unless_it_is_audited() {
     let mut lab = lab(Lab::new(1));
-    set_flags(&mut lab, [Workload::ISOLATED; 3]);
+    set_flags(&mut lab, [WorkloadFlags::ISOLATED; 3]);
     lab.sync();
     for to in destinations() {
         let first = listen(&lab, FIRST, to);
@@ -111,7 +111,7 @@ fn isolation_stops_multicast_unless_it_is_audited() {
     assert_eq!(lab.nodes[0].drops(DropReason::Isolated), 2 * sent);
     assert_eq!(lab.nodes[0].drops(DropReason::NoReceiver), sent);
 
-    set_flags(&mut lab, [Workload::ISOLATED_AUDIT; 3]);
+    set_flags(&mut lab, [WorkloadFlags::ISOLATED_AUDIT; 3]);
     lab.sync();
     assert_delivered(&lab, &[FIRST, SECOND]);
 }
@@ -120,7 +120,7 @@ fn isolation_stops_multicast_unless_it_is_audited() {
 #[test]
 fn egress_rules_do_not_stop_multicast() {
     let mut lab = lab(Lab::new(1));
-    set_flags(&mut lab, [Workload::EGRESS_RULES; 3]);
+    set_flags(&mut lab, [WorkloadFlags::EGRESS_RULES; 3]);
     lab.sync();
     assert_delivered(&lab, &[FIRST, SECOND]);
 }

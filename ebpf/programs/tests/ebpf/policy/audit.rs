@@ -23,17 +23,17 @@ fn read(watch: &mut Watch) -> Vec<FlowSample> {
 fn set_rules(lab: &mut Lab, is_audited: bool) {
     let (audit, confined) = match is_audited {
         true => (
-            Workload::INGRESS_AUDIT | Workload::EGRESS_AUDIT,
-            Workload::CONFINED_AUDIT,
+            WorkloadFlags::INGRESS_AUDIT | WorkloadFlags::EGRESS_AUDIT,
+            WorkloadFlags::CONFINED_AUDIT,
         ),
-        false => (0, Workload::CONFINED),
+        false => (WorkloadFlags::empty(), WorkloadFlags::CONFINED),
     };
     set_flags(lab, WEB, confined);
-    set_flags(lab, BLOG, 0);
+    set_flags(lab, BLOG, WorkloadFlags::empty());
     set_flags(
         lab,
         DB,
-        Workload::GATEWAY | Workload::INGRESS_RULES | Workload::EGRESS_RULES | audit,
+        WorkloadFlags::GATEWAY | WorkloadFlags::INGRESS_RULES | WorkloadFlags::EGRESS_RULES | audit,
     );
     let ports = [RESTRICTED, PROTECTED].map(|port| RestrictedPort {
         protocol: Protocol::Tcp,

@@ -36,7 +36,7 @@ fn ipv6_to_a_published_port_is_refused_or_audited() {
         (BLOG, node, HOST_PORT, None),
     ];
     let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a watch");
-    for flags in [Workload::CONFINED, Workload::CONFINED_AUDIT] {
+    for flags in [WorkloadFlags::CONFINED, WorkloadFlags::CONFINED_AUDIT] {
         set_flags(&mut lab, WEB, flags);
         lab.sync();
         for (from, to, port, violation) in cases {
@@ -46,7 +46,7 @@ fn ipv6_to_a_published_port_is_refused_or_audited() {
                 .read(|sample| audited = audited.or(sample.audited))
                 .expect("samples");
             let expected = match flags {
-                Workload::CONFINED => (violation, None),
+                WorkloadFlags::CONFINED => (violation, None),
                 _ => (None, violation),
             };
             assert_eq!((dropped, audited), expected, "{from} to {to} at {port}");

@@ -30,10 +30,10 @@ fn services_share_one_copy_of_the_default() {
         set_flags(
             &mut lab,
             container,
-            Workload::EGRESS_RULES | Workload::DEFAULT_EGRESS,
+            WorkloadFlags::EGRESS_RULES | WorkloadFlags::DEFAULT_EGRESS,
         );
     }
-    set_flags(&mut lab, DB, Workload::EGRESS_RULES);
+    set_flags(&mut lab, DB, WorkloadFlags::EGRESS_RULES);
     let policy = &mut lab.tables.policy;
     let subject = policy.workloads[&(APP, IpAddr::V4(address(WEB)))].egress_subject();
     for (peer, port) in [(RuleKey::INTERNET, 80), (PATTERN, 443)] {

@@ -34,7 +34,7 @@ fn only_a_network_within_an_exclusion_opens_it() {
         protocols: PortRange::TCP,
     };
     for container in [WEB, BLOG] {
-        set_flags(&mut lab, container, Workload::EGRESS_RULES);
+        set_flags(&mut lab, container, WorkloadFlags::EGRESS_RULES);
         let networks = &mut lab.tables.policy.egress_networks;
         networks.insert(key(container, "0.0.0.0/0"), [PortRange::ALL].into());
     }
@@ -67,7 +67,7 @@ fn only_a_network_within_an_exclusion_opens_it() {
 #[test]
 fn an_exclusion_overrides_the_internet_and_resolved_names() {
     let mut lab = lab(Lab::with_passive_peer(), 0);
-    set_flags(&mut lab, WEB, Workload::EGRESS_RULES);
+    set_flags(&mut lab, WEB, WorkloadFlags::EGRESS_RULES);
     allow(&mut lab, WEB, RuleKey::INTERNET, 80);
     allow(&mut lab, WEB, PATTERN, 443);
     lab.sync();

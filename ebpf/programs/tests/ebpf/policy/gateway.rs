@@ -29,7 +29,7 @@ fn listen(lab: &Lab, port: u16) -> TcpListener {
 #[test]
 fn the_gateway_reaches_only_routed_ports() {
     let mut lab = lab(Lab::new(2), 1);
-    set_flags(&mut lab, WEB, Workload::GATEWAY | Workload::ROUTES_ONLY);
+    set_flags(&mut lab, WEB, WorkloadFlags::GATEWAY | WorkloadFlags::ROUTES_ONLY);
     allow(&mut lab, DB, RuleKey::ROUTES, 80);
     allow(&mut lab, DB, RuleKey::ROUTES, 81);
     lab.sync();
@@ -48,14 +48,14 @@ fn the_gateway_reaches_only_routed_ports() {
 #[test]
 fn an_egress_rule_opens_the_gateway_on_an_isolated_network() {
     let mut lab = lab(Lab::new(2), 1);
-    set_flags(&mut lab, DB, Workload::ISOLATED | Workload::GATEWAY);
-    set_flags(&mut lab, WEB, Workload::ISOLATED | Workload::REMOTE);
+    set_flags(&mut lab, DB, WorkloadFlags::ISOLATED | WorkloadFlags::GATEWAY);
+    set_flags(&mut lab, WEB, WorkloadFlags::ISOLATED | WorkloadFlags::REMOTE);
     lab.sync();
     // Only the client's node knows its egress rules.
     set_flags(
         &mut lab,
         WEB,
-        Workload::ISOLATED | Workload::CONFINED | Workload::EGRESS_RULES,
+        WorkloadFlags::ISOLATED | WorkloadFlags::CONFINED | WorkloadFlags::EGRESS_RULES,
     );
     allow(&mut lab, WEB, RuleKey::GATEWAY, 8080);
     lab.sync_one(0);

@@ -83,12 +83,9 @@ impl Rules {
     }
 
     fn apply(&self, lab: &mut Lab) {
-        let audit = if self.is_audited {
-            Workload::INGRESS_AUDIT
-        } else {
-            0
-        };
-        set_flags(lab, DB, Workload::INGRESS_RULES | audit);
+        let mut flags = WorkloadFlags::INGRESS_RULES;
+        flags.set(WorkloadFlags::INGRESS_AUDIT, self.is_audited);
+        set_flags(lab, DB, flags);
         lab.tables.policy.rules.clear();
         for &(peer, port) in &self.entries {
             allow(lab, DB, peer, port);

@@ -50,8 +50,8 @@ struct Service {
 
 #[derive(Clone, Debug)]
 struct RuleSet {
-    /// 0, or one of the isolation flags.
-    isolation: u32,
+    /// Empty, or one of the isolation flags.
+    isolation: WorkloadFlags,
     services: Vec<Service>,
 }
 
@@ -90,7 +90,11 @@ fn rule_sets() -> impl Strategy<Value = RuleSet> {
         from,
         out,
     });
-    let isolation = select(&[0, Workload::ISOLATED, Workload::ISOLATED_AUDIT][..]);
+    let isolation = select(vec![
+        WorkloadFlags::empty(),
+        WorkloadFlags::ISOLATED,
+        WorkloadFlags::ISOLATED_AUDIT,
+    ]);
     (isolation, vec(service, CONTAINERS)).prop_map(|(isolation, services)| RuleSet { isolation, services })
 }
 
@@ -132,7 +136,7 @@ impl RuleSet {
             return Some(DropReason::IngressRule);
         }
         let is_cut_off =
-            self.isolation == Workload::ISOLATED && client.stack != server.stack && !client.is_proxy;
+            self.isolation == WorkloadFlags::ISOLATED && client.stack != server.stack && !client.is_proxy;
         is_cut_off.then_some(DropReason::Isolated)
     }
 
@@ -141,12 +145,12 @@ impl RuleSet {
         for (container, service) in self.services.iter().enumerate() {
             let subject = identity(container);
             let flags = [
-                (service.from.is_some(), Workload::INGRESS_RULES),
-                (service.out.is_some(), Workload::EGRESS_RULES),
-                (service.audits_from, Workload::INGRESS_AUDIT),
-                (service.audits_out, Workload::EGRESS_AUDIT),
-                (service.is_proxy, Workload::PROXY),
-                (service.is_gateway, Workload::GATEWAY),
+                (service.from.is_some(), WorkloadFlags::INGRESS_RULES),
+                (service.out.is_some(), WorkloadFlags::EGRESS_RULES),
+                (service.audits_from, WorkloadFlags::INGRESS_AUDIT),
+                (service.audits_out, WorkloadFlags::EGRESS_AUDIT),
+                (service.is_proxy, WorkloadFlags::PROXY),
+                (service.is_gateway, WorkloadFlags::GATEWAY),
             ];
             let workload = Workload {
                 service: subject,
@@ -154,7 +158,7 @@ impl RuleSet {
                 flags: flags
                     .iter()
                     .filter(|(is_set, _)| *is_set)
-                    .fold(self.isolation, |all, (_, flag)| all | flag),
+                    .fold(self.isolation, |all, (_, flag)| all | *flag),
                 pad: 0,
             };
             policy

@@ -64,8 +64,8 @@ fn a_refused_multicast_datagram_is_not_recorded() {
     let mut lab = lab(Lab::with_passive_peer(), 0);
     let query = frame(BLOG, 40_000, Ipv4Addr::new(239, 1, 1, 1), 1900, UDP, 0);
     for (flags, verdict, recorded) in [
-        (Workload::ISOLATED, Some(DropReason::NoReceiver), 0),
-        (Workload::ISOLATED_AUDIT, None, 1),
+        (WorkloadFlags::ISOLATED, Some(DropReason::NoReceiver), 0),
+        (WorkloadFlags::ISOLATED_AUDIT, None, 1),
     ] {
         for container in [WEB, BLOG, DB] {
             set_flags(&mut lab, container, flags);

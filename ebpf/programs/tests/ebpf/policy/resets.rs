@@ -49,9 +49,9 @@ fn isolation_keeps_the_connections_of_the_gateway_and_resets_both_ends_of_others
     lab.sync();
     let allowed = connect_to_db(&lab, WEB, GRPC_PORT);
     let forbidden = [DB_PORT, GRPC_PORT + 1].map(|port| connect_to_db(&lab, BLOG, port));
-    set_flags(&mut lab, WEB, Workload::ISOLATED | Workload::GATEWAY);
-    set_flags(&mut lab, BLOG, Workload::ISOLATED);
-    set_flags(&mut lab, DB, Workload::ISOLATED);
+    set_flags(&mut lab, WEB, WorkloadFlags::ISOLATED | WorkloadFlags::GATEWAY);
+    set_flags(&mut lab, BLOG, WorkloadFlags::ISOLATED);
+    set_flags(&mut lab, DB, WorkloadFlags::ISOLATED);
     lab.sync();
     for [client, server] in &allowed {
         transfer(server, client);
@@ -72,7 +72,7 @@ fn the_servers_sockets_reveal_a_forbidden_connection_between_high_ports() {
         let listener = listen(&lab, GRPC_PORT);
         let [allowed, client_sends, server_sends] =
             [WEB, BLOG, BLOG].map(|client| connect_to(&lab, client, &listener));
-        set_flags(&mut lab, DB, Workload::INGRESS_RULES);
+        set_flags(&mut lab, DB, WorkloadFlags::INGRESS_RULES);
         allow(&mut lab, DB, identity(WEB), GRPC_PORT);
         lab.sync();
         let accepted = lab.containers[DB].space.run(open_connections).expect("sockets");
@@ -110,7 +110,7 @@ fn only_older_connections_get_replies_from_a_forbidden_peer() {
             let stream = connect_from(&lab.containers[WEB].space, 40_000, to, DB_PORT);
             [stream.expect("connect"), listener.accept().expect("accept").0]
         });
-        set_flags(&mut lab, WEB, Workload::INGRESS_RULES);
+        set_flags(&mut lab, WEB, WorkloadFlags::INGRESS_RULES);
         lab.sync();
         let open = lab.containers[WEB].space.run(open_connections).expect("sockets");
         let own = [IpAddr::V4(address(WEB)), IpAddr::V6(address_v6(WEB))];
@@ -151,7 +151,7 @@ fn a_removed_rule_resets_both_ends_whichever_sends() {
 fn resets_do_not_carry_data_around_the_rules() {
     let mut lab = lab(Lab::with_passive_peer(), 0);
     protect_db(&mut lab);
-    set_flags(&mut lab, BLOG, Workload::EGRESS_RULES);
+    set_flags(&mut lab, BLOG, WorkloadFlags::EGRESS_RULES);
     lab.sync();
     for flags in [SYN, ACK] {
         let segment = frame(WEB, 40_000, address(DB), DB_PORT, TCP, flags);

@@ -54,7 +54,7 @@ pub fn stay_idle(lab: &mut Lab) {
 /// `WEB` has a DNS rule for port 443.
 fn egress_lab() -> (Lab, ResolvedAddresses) {
     let mut lab = lab(Lab::with_passive_peer(), 0);
-    set_flags(&mut lab, WEB, Workload::EGRESS_RULES);
+    set_flags(&mut lab, WEB, WorkloadFlags::EGRESS_RULES);
     allow(&mut lab, WEB, PATTERN, 443);
     lab.sync();
     let resolved = lab.nodes[0].with(|d| d.resolved_addresses()).expect("a map");

@@ -203,7 +203,7 @@ fn random_sequences_decide_like_the_model_for_ipv6() {
 }
 
 fn compare(mut lab: Lab, is_ipv6: bool) {
-    set_flags(&mut lab, WEB, Workload::EGRESS_RULES);
+    set_flags(&mut lab, WEB, WorkloadFlags::EGRESS_RULES);
     lab.sync();
     let resolved = lab.nodes[0].with(|d| d.resolved_addresses()).expect("a map");
     let mut run = Run {

@@ -15,7 +15,7 @@ fn a_published_port_at_an_unconfirmed_address_is_refused() {
     let mut lab = lab(Lab::with_passive_peer(), 0);
     lab.network(INGRESS, "10.255.0.0/24", true);
     lab.tables.published = vec![published(443, [(ingress(10), 2)])];
-    set_flags(&mut lab, WEB, Workload::CONFINED);
+    set_flags(&mut lab, WEB, WorkloadFlags::CONFINED);
     lab.tables.node_addresses.insert(IpAddr::V4(OUTSIDE));
     lab.tables.unconfirmed_addresses.insert(IpAddr::V4(OUTSIDE));
     lab.sync();
@@ -27,7 +27,7 @@ fn a_published_port_at_an_unconfirmed_address_is_refused() {
     assert_eq!(dial(&mut lab, WEB, 22), None);
     assert_eq!(dial(&mut lab, BLOG, 443), None);
 
-    set_flags(&mut lab, WEB, Workload::CONFINED_AUDIT);
+    set_flags(&mut lab, WEB, WorkloadFlags::CONFINED_AUDIT);
     lab.sync();
     let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a watch");
     assert_eq!(dial(&mut lab, WEB, 443), None);
@@ -37,7 +37,7 @@ fn a_published_port_at_an_unconfirmed_address_is_refused() {
         .expect("samples");
     assert_eq!(audited, [DropReason::UnconfirmedAddress]);
 
-    set_flags(&mut lab, WEB, Workload::CONFINED);
+    set_flags(&mut lab, WEB, WorkloadFlags::CONFINED);
     lab.tables.unconfirmed_addresses.clear();
     lab.sync();
     assert_eq!(dial(&mut lab, WEB, 443), None);
