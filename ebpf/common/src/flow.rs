@@ -39,26 +39,33 @@ pub struct FlowKey {
     pub server_port_be: u16,
 }
 
-/// `forward`/`reverse` bit. In `forward`: the client has finished the handshake or sent a datagram. In
-/// `reverse`: the task has responded.
-pub const SEEN: u8 = 1;
-/// `forward`/`reverse` bit: this side has sent a FIN.
-pub const FIN: u8 = 2;
-/// `forward`/`reverse` bit: this side has sent a reset.
-pub const RST: u8 = 4;
-/// `forward` bit: a UDP flow to a published port exceeded its sender's quota when it began.
-pub const OVER_QUOTA: u8 = 8;
-/// `forward` bit: a FIN or reset from the client had a wrong sequence number. From then on, the client's FIN
-/// or reset is accepted only if its number equals `FlowValue::sequence`.
-pub const STRICT_SEQUENCE: u8 = 16;
-/// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
-pub const UNVERIFIED_RST: u8 = 32;
-/// `forward` bit: the client's FIN had an unexpected sequence number. That FIN is accepted only when the task
-/// sends a FIN too.
-pub const UNVERIFIED_FIN: u8 = 64;
-/// `forward` bit: a UDP client has kept sending beyond the flow's first second. Such a flow counts as active
-/// even if the task never responds, like a syslog server.
-pub const SUSTAINED: u8 = 128;
+bitflags::bitflags! {
+    /// The state of one direction of a flow: [`FlowValue::forward`] or [`FlowValue::reverse`].
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct FlowState: u8 {
+        /// In `forward`: the client has finished the handshake or sent a datagram. In `reverse`: the task has
+        /// responded.
+        const SEEN = 1;
+        /// This side has sent a FIN.
+        const FIN = 2;
+        /// This side has sent a reset.
+        const RST = 4;
+        /// In `forward`: a UDP flow to a published port exceeded its sender's quota when it began.
+        const OVER_QUOTA = 8;
+        /// In `forward`: a FIN or reset from the client had a wrong sequence number. From then on, the
+        /// client's FIN or reset is accepted only if its number equals `FlowValue::sequence`.
+        const STRICT_SEQUENCE = 16;
+        /// In `forward`: a reset had a wrong sequence number, and the task has sent nothing since.
+        const UNVERIFIED_RST = 32;
+        /// In `forward`: the client's FIN had an unexpected sequence number. That FIN is accepted only when
+        /// the task sends a FIN too.
+        const UNVERIFIED_FIN = 64;
+        /// In `forward`: a UDP client has kept sending beyond the flow's first second. Such a flow counts as
+        /// active even if the task never responds, like a syslog server.
+        const SUSTAINED = 128;
+    }
+}
 
 /// `FlowValue::origin`: the client's packets arrived on an uplink of the entry node (`return_node`).
 pub const ORIGIN_UPLINK: u8 = 1;
@@ -90,8 +97,8 @@ pub struct FlowValue {
     pub task_port_be: u16,
     /// The state bits of the client's direction. Each direction has its own byte, so that two CPUs do not
     /// overwrite each other's bits.
-    pub forward: u8,
-    pub reverse: u8,
+    pub forward: FlowState,
+    pub reverse: FlowState,
     pub origin: u8,
     /// A combination of flags such as [`FLOW_DSR`].
     pub flags: u8,

@@ -5,9 +5,7 @@
 //! flow's state only if it has a sequence number that a forger cannot know. A task's packets are always
 //! trusted, because the task's node has checked the sender.
 
-use crate::{
-    FIN, FLOW_COLLIDED, FLOW_MESH, FlowValue, RST, SEEN, STRICT_SEQUENCE, UNVERIFIED_FIN, UNVERIFIED_RST,
-};
+use crate::{FLOW_COLLIDED, FLOW_MESH, FlowState, FlowValue};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -48,46 +46,61 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_trusted: bool) ->
         return false;
     }
     let resets = segment.flags & TCP_RST != 0;
-    let end = if resets { RST } else { closes(segment) };
+    let end = if resets { FlowState::RST } else { closes(segment) };
     if is_established(flow) {
-        if end == 0 {
+        if end.is_empty() {
             return false;
         }
         if is_trusted || is_expected(flow, segment.sequence) {
             record_client_end(flow, segment.sequence);
             flow.forward |= end;
         } else {
-            flow.forward |= STRICT_SEQUENCE | if resets { UNVERIFIED_RST } else { UNVERIFIED_FIN };
+            let unverified = if resets {
+                FlowState::UNVERIFIED_RST
+            } else {
+                FlowState::UNVERIFIED_FIN
+            };
+            flow.forward |= FlowState::STRICT_SEQUENCE | unverified;
         }
         return false;
     }
     if resets {
-        flow.forward |= RST;
+        flow.forward |= FlowState::RST;
         return false;
     }
     let acknowledges_syn = segment.acknowledged == flow.sequence;
-    if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !acknowledges_syn {
+    if segment.flags & TCP_ACK == 0 || !flow.reverse.contains(FlowState::SEEN) || !acknowledges_syn {
         return false;
     }
     // The handshake is complete, so clear any earlier reset. An attacker either forged that reset, or
     // provoked it from the task with a forged packet.
     record_client_end(flow, segment.sequence);
-    flow.forward = SEEN | end;
-    flow.reverse &= !RST;
+    flow.forward = FlowState::SEEN | end;
+    flow.reverse.remove(FlowState::RST);
     flow.sequence = segment.sequence;
     true
 }
 
 #[inline(always)]
-const fn closes(segment: &Segment) -> u8 {
-    if segment.flags & TCP_FIN != 0 { FIN } else { 0 }
+const fn closes(segment: &Segment) -> FlowState {
+    if segment.flags & TCP_FIN != 0 {
+        FlowState::FIN
+    } else {
+        FlowState::empty()
+    }
+}
+
+/// The bits that are set in either direction.
+#[inline(always)]
+const fn either(flow: &FlowValue) -> FlowState {
+    flow.forward.union(flow.reverse)
 }
 
 /// Records a sequence number that the client has reached. After the first FIN, the record only advances.
 #[inline(always)]
 const fn record_client_end(flow: &mut FlowValue, sequence: u32) {
     let end = (sequence >> 16) as u16;
-    if (flow.forward | flow.reverse) & FIN == 0 || end.wrapping_sub(flow.client_end) as i16 > 0 {
+    if !either(flow).contains(FlowState::FIN) || end.wrapping_sub(flow.client_end) as i16 > 0 {
         flow.client_end = end;
     }
 }
@@ -97,10 +110,10 @@ const fn record_client_end(flow: &mut FlowValue, sequence: u32) {
 const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
     // After the task's FIN, `flow.sequence` holds the sequence number of that FIN, so the client's number
     // cannot be checked. Accepting any number is harmless, because the flow expires within minutes.
-    if flow.reverse & FIN != 0 {
+    if flow.reverse.contains(FlowState::FIN) {
         return true;
     }
-    let allowed = if flow.forward & STRICT_SEQUENCE != 0 {
+    let allowed = if flow.forward.contains(FlowState::STRICT_SEQUENCE) {
         1
     } else {
         MAX_AHEAD
@@ -112,7 +125,7 @@ const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
 /// not change an established flow.
 #[inline(always)]
 pub const fn needs_update(flow: &FlowValue, acknowledged: u32) -> bool {
-    (flow.forward | flow.reverse) & (RST | STRICT_SEQUENCE) != 0
+    either(flow).intersects(FlowState::RST.union(FlowState::STRICT_SEQUENCE))
         || acknowledged.wrapping_sub(flow.sequence) >= SEQUENCE_STEP
 }
 
@@ -121,7 +134,7 @@ pub const fn needs_update(flow: &FlowValue, acknowledged: u32) -> bool {
 #[inline(always)]
 pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     if segment.flags & TCP_RST != 0 {
-        flow.reverse |= RST;
+        flow.reverse |= FlowState::RST;
         return;
     }
     if segment.flags & TCP_ACK == 0 {
@@ -130,34 +143,34 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     if segment.flags & TCP_SYN != 0 {
         // Reset the state on a SYN-ACK. The entry may be left from an earlier connection whose end was not
         // seen.
-        flow.forward = 0;
-        flow.reverse = SEEN;
+        flow.forward = FlowState::empty();
+        flow.reverse = FlowState::SEEN;
         flow.client_end = 0;
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
     // A bare ACK from the task does not establish the flow. Data or a FIN does, because either shows that the
     // task has accepted the client's handshake, for example through an earlier SYN cookie.
-    if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
+    if !is_established(flow) && !segment.has_data && closes(segment).is_empty() {
         return;
     }
     // If the client's FIN had an unexpected sequence number, accept that FIN once the task sends a FIN too.
     // The client's FIN may have been valid: after a fast upload, its number can be far ahead of
     // `flow.sequence`. The client will not send it again.
-    let both_close = if flow.forward & UNVERIFIED_FIN != 0 {
+    let both_close = if flow.forward.contains(FlowState::UNVERIFIED_FIN) {
         closes(segment)
     } else {
-        0
+        FlowState::empty()
     };
-    let forward = flow.forward & !(RST | UNVERIFIED_RST) | SEEN | both_close;
-    let reverse = flow.reverse & !RST | SEEN | closes(segment);
+    let forward = (flow.forward - FlowState::RST - FlowState::UNVERIFIED_RST) | FlowState::SEEN | both_close;
+    let reverse = (flow.reverse - FlowState::RST) | FlowState::SEEN | closes(segment);
     let is_changed = forward != flow.forward || reverse != flow.reverse;
-    if reverse & FIN != 0 {
+    if reverse.contains(FlowState::FIN) {
         record_client_end(flow, segment.acknowledged);
     }
-    if closes(segment) != 0 {
+    if !closes(segment).is_empty() {
         flow.sequence = segment.sequence;
-    } else if reverse & FIN == 0 && (is_changed || needs_update(flow, segment.acknowledged)) {
+    } else if !reverse.contains(FlowState::FIN) && (is_changed || needs_update(flow, segment.acknowledged)) {
         flow.sequence = segment.acknowledged;
     }
     // Write only if the value differs, because packets of the client may change `forward` on another CPU at
@@ -173,7 +186,8 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
 /// Whether the connection has ended. A SYN with the same tuple then starts a new flow.
 #[inline(always)]
 pub const fn is_closed(value: &FlowValue) -> bool {
-    (value.forward & FIN != 0 && value.reverse & FIN != 0) || (value.forward | value.reverse) & RST != 0
+    (value.forward.contains(FlowState::FIN) && value.reverse.contains(FlowState::FIN))
+        || either(value).contains(FlowState::RST)
 }
 
 /// These two constants bound the numbers that [`belongs_to_closed`] accepts, in bytes. `MAX_BEHIND` is how
@@ -190,7 +204,7 @@ const MAX_LAST_SEGMENT: u32 = 1 << 20;
 /// connection starts beyond the end of the old one.
 #[inline(always)]
 pub const fn belongs_to_closed(value: &FlowValue, sequence: u32, acknowledged: u32) -> bool {
-    value.reverse & FIN != 0
+    value.reverse.contains(FlowState::FIN)
         && (value.client_end.wrapping_sub((sequence >> 16) as u16) as u32) < MAX_BEHIND >> 16
         && value
             .sequence
@@ -202,7 +216,7 @@ pub const fn belongs_to_closed(value: &FlowValue, sequence: u32, acknowledged: u
 /// Whether the flow is established. For TCP, the handshake is finished. For UDP, the task has responded.
 #[inline(always)]
 pub const fn is_established(value: &FlowValue) -> bool {
-    value.reverse & SEEN != 0 && value.forward & SEEN != 0
+    value.reverse.contains(FlowState::SEEN) && value.forward.contains(FlowState::SEEN)
 }
 
 /// Whether the flow belongs in the table of established flows, where floods cannot evict it.
@@ -288,19 +302,19 @@ impl FlowClass {
 /// The idle timeout in seconds. The UDP values match nf_conntrack. The TCP value is long, because the 900 s
 /// of IPVS break idle database connections.
 pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
-    let either = value.forward | value.reverse;
+    let either = either(value);
     match protocol {
-        TCP if either & RST != 0 => 10,
+        TCP if either.contains(FlowState::RST) => 10,
         // Keep a closed flow while the task's socket may be in TIME_WAIT. Meanwhile, another flow that would
         // have the same tuple at the task gets a substitute (SNAT) client port.
         TCP if is_closed(value) => 60,
         TCP if !is_established(value) => 30,
-        TCP if either & FIN != 0 => 300,
+        TCP if either.contains(FlowState::FIN) => 300,
         // The reset may be forged. A task silently ignores a reset outside its window, so the connection may
         // still be open. Keep the flow for longer than TCP's keepalive time of two hours.
-        TCP if either & UNVERIFIED_RST != 0 => 3 * 3600,
+        TCP if either.contains(FlowState::UNVERIFIED_RST) => 3 * 3600,
         TCP => 24 * 3600,
-        _ if value.reverse & SEEN != 0 => 120,
+        _ if value.reverse.contains(FlowState::SEEN) => 120,
         _ => 30,
     }
 }

@@ -104,7 +104,8 @@ macro_rules! with_maps {
                 /// The flows in [`flow_state::Stage::Finished`], by [`flow_state::FlowClass`].
                 FINISHED_TCP: LruHashMap<FlowKey, FlowValue>, FinishedTcp, Inherited;
                 FINISHED_UDP: LruHashMap<FlowKey, FlowValue>, FinishedOther, Inherited;
-                /// Replaces `FINISHED_UDP` for flows with [`OVER_QUOTA`]. See `UdpQuota` in the programs.
+                /// Replaces `FINISHED_UDP` for flows with [`FlowState::OVER_QUOTA`]. See `UdpQuota` in the
+                /// programs.
                 UDP_OVER_QUOTA: LruHashMap<FlowKey, FlowValue>, FinishedOther, Inherited;
                 FINISHED_VIP: LruHashMap<FlowKey, FlowValue>, FinishedOther, Inherited;
                 FRAGMENTS: LruHashMap<FragmentKey, FragmentValue>, Lru(8_192), Inherited;

@@ -7,7 +7,7 @@ const DAY: u32 = 24 * 3600;
 const CLIENT: u32 = u32::MAX - 100;
 const TASK: u32 = 7_000_000;
 
-fn value(forward: u8, reverse: u8) -> FlowValue {
+fn value(forward: FlowState, reverse: FlowState) -> FlowValue {
     FlowValue {
         forward,
         reverse,
@@ -33,7 +33,7 @@ fn task(flow: &mut FlowValue, flags: u8, acknowledged: u32) {
 }
 
 fn replied() -> FlowValue {
-    let mut flow = value(0, 0);
+    let mut flow = FlowValue::default();
     from_task(&mut flow, &segment(TCP_SYN | TCP_ACK, TASK - 1, CLIENT));
     flow
 }
@@ -60,7 +60,7 @@ fn only_ack_of_task_sequence_number_establishes() {
         let acknowledges = flags & (TCP_SYN | TCP_RST | TCP_ACK) == TCP_ACK;
         assert_eq!(is_established(&flow), acknowledges, "{flags:#x}");
 
-        let mut unreplied = value(0, 0);
+        let mut unreplied = FlowValue::default();
         from_client(&mut unreplied, &segment(flags, CLIENT, 0), false);
         task(&mut unreplied, TCP_ACK, CLIENT);
         from_client(&mut unreplied, &segment(flags, CLIENT, 0), false);
@@ -178,7 +178,7 @@ fn genuine_client_needs_no_sequence_check() {
 fn final_ack_is_distinguished_from_other_connections() {
     let closed = |sequence| FlowValue {
         sequence,
-        ..value(SEEN | FIN, SEEN | FIN)
+        ..value(FlowState::SEEN | FlowState::FIN, FlowState::SEEN | FlowState::FIN)
     };
     for (closed_at, acknowledged, is_its) in [
         (1000, 1001, true),
@@ -197,7 +197,7 @@ fn final_ack_is_distinguished_from_other_connections() {
         );
     }
     assert!(
-        !belongs_to_closed(&value(SEEN, SEEN | RST), 0, 1),
+        !belongs_to_closed(&value(FlowState::SEEN, FlowState::SEEN | FlowState::RST), 0, 1),
         "the task closed nothing"
     );
 }
@@ -233,8 +233,8 @@ fn closed_flow_accepts_retransmissions_but_no_later_connection() {
 
 #[test]
 fn udp_flow_lives_longer_after_reply() {
-    assert_eq!(lifetime_s(17, &value(SEEN, 0)), 30);
-    assert_eq!(lifetime_s(17, &value(SEEN, SEEN)), 120);
+    assert_eq!(lifetime_s(17, &value(FlowState::SEEN, FlowState::empty())), 30);
+    assert_eq!(lifetime_s(17, &value(FlowState::SEEN, FlowState::SEEN)), 120);
 }
 
 #[test]
@@ -242,13 +242,16 @@ fn a_flow_waits_until_it_opens_or_ends() {
     use Stage::{Established, Finished, Waiting};
     let collided = FlowValue {
         flags: FLOW_COLLIDED,
-        ..value(0, 0)
+        ..FlowValue::default()
     };
     for (flow, expected) in [
         (replied(), [Waiting, Finished, Finished]),
-        (value(SEEN, SEEN), [Established; 3]),
-        (value(SEEN | FIN, SEEN | FIN), [Finished; 3]),
-        (value(0, RST), [Finished; 3]),
+        (value(FlowState::SEEN, FlowState::SEEN), [Established; 3]),
+        (
+            value(FlowState::SEEN | FlowState::FIN, FlowState::SEEN | FlowState::FIN),
+            [Finished; 3],
+        ),
+        (value(FlowState::empty(), FlowState::RST), [Finished; 3]),
         (collided, [Finished; 3]),
     ] {
         let next = [Waiting, Established, Finished].map(|stage| stage.next(&flow));

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use skep_ebpf_common::flow_state::is_open;
 use skep_ebpf_common::hash::{client_hash, flow_hash};
 use skep_ebpf_common::{
-    Address, Announcement, FLOW_MESH, FlowKey, FlowValue, MARK_SILENT, PublishedValue, RouteKey, RouteValue,
-    Row, SETTLE_TIME_S, SUSTAINED, TaskValue, published,
+    Address, Announcement, FLOW_MESH, FlowKey, FlowState, FlowValue, MARK_SILENT, PublishedValue, RouteKey,
+    RouteValue, Row, SETTLE_TIME_S, TaskValue, published,
 };
 
 use crate::core::backend_rows::{self, Candidate};
@@ -20,7 +20,7 @@ pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
 /// Returns the key of a flow's route, with `dedicated` unset. Returns `None` if a single forged packet could
 /// have created the flow, because such a flow must not create state on other nodes.
 pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
-    let is_active = is_open(value) || value.forward & SUSTAINED != 0;
+    let is_active = is_open(value) || value.forward.contains(FlowState::SUSTAINED);
     (key.kind == FLOW_MESH && is_active).then_some(RouteKey {
         client: key.client,
         dialed: value.dialed,

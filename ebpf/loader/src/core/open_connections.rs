@@ -9,7 +9,7 @@ use skep_common::socket_table::{self, CLOSE, LISTEN, Socket, TIME_WAIT};
 use skep_ebpf_common::flow_state::TCP;
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
 use skep_ebpf_common::{
-    Address, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FLOW_VIP, FlowKey, FlowValue, SEEN,
+    Address, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FLOW_VIP, FlowKey, FlowState, FlowValue,
 };
 
 use crate::core::map_contents::{address, ip_address};
@@ -106,8 +106,8 @@ pub fn flow(vni: u32, connection: &OpenConnection, now_s: u32) -> (FlowKey, Flow
         server_port_be: lower.port().to_be(),
     };
     let mut value = FlowValue {
-        forward: SEEN,
-        reverse: SEEN,
+        forward: FlowState::SEEN,
+        reverse: FlowState::SEEN,
         flags,
         last_seen_s: now_s,
         ..FlowValue::default()

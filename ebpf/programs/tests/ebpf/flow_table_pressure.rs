@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
 use nix::sys::socket::Backlog;
-use skep_ebpf_common::{Address, FIN, FLOW_MESH, FlowKey, FlowValue, SEEN, map_spec, maps};
+use skep_ebpf_common::{Address, FLOW_MESH, FlowKey, FlowState, FlowValue, map_spec, maps};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
@@ -254,7 +254,7 @@ fn a_flood_of_first_packets_costs_no_established_flow_and_few_new_ones() {
     assert_all_alive(&mut pairs);
 }
 
-fn flow(number: u32, forward: u8, reverse: u8, last_seen_s: u32) -> (FlowKey, FlowValue) {
+fn flow(number: u32, forward: FlowState, reverse: FlowState, last_seen_s: u32) -> (FlowKey, FlowValue) {
     let client = u32::from_ne_bytes(CLIENT.octets());
     let key = FlowKey {
         network: INGRESS,
@@ -293,15 +293,20 @@ fn idle_flow_lifetime_depends_on_state() {
     let mut lab = lab(8192);
     let now_s = Datapath::now().expect("a clock").as_secs();
     let stamp = now_s as u32;
-    let half_closed = flow(6, SEEN, SEEN | FIN, stamp);
-    write(&lab, maps::FLOWS, [flow(1, SEEN, SEEN, stamp), half_closed]);
+    let (none, seen, fin) = (FlowState::empty(), FlowState::SEEN, FlowState::FIN);
+    let half_closed = flow(6, seen, seen | fin, stamp);
+    write(&lab, maps::FLOWS, [flow(1, seen, seen, stamp), half_closed]);
     let udp = |number, reverse| {
-        let (key, value) = flow(number, SEEN, reverse, stamp);
+        let (key, value) = flow(number, seen, reverse, stamp);
         (FlowKey { protocol: 17, ..key }, value)
     };
-    write(&lab, maps::WAITING_MESH, [flow(2, 0, SEEN, stamp), udp(4, 0)]);
-    write(&lab, maps::FINISHED_TCP, [flow(3, SEEN | FIN, SEEN | FIN, stamp)]);
-    write(&lab, maps::FINISHED_UDP, [udp(5, SEEN)]);
+    write(
+        &lab,
+        maps::WAITING_MESH,
+        [flow(2, none, seen, stamp), udp(4, none)],
+    );
+    write(&lab, maps::FINISHED_TCP, [flow(3, seen | fin, seen | fin, stamp)]);
+    write(&lab, maps::FINISHED_UDP, [udp(5, seen)]);
     let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
     // Each case has a time, and the numbers of established and other flows that remain then.
     for (later_s, established, others) in [
@@ -336,7 +341,7 @@ fn memory_per_flow_matches_estimate() {
     write(
         &lab,
         maps::FLOWS,
-        (0..count).map(|number| flow(number, SEEN, SEEN, stamp)),
+        (0..count).map(|number| flow(number, FlowState::SEEN, FlowState::SEEN, stamp)),
     );
     let full = tables.usage().expect("usage");
     let total = |usage: FlowUsage| usage.established.bytes + usage.waiting.bytes + usage.finished.bytes;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use skep_ebpf_common::hash::mix;
-use skep_ebpf_common::{FLOW_VIP, MARK_GONE, RST, SEEN, TASK_DRAINING};
+use skep_ebpf_common::{FLOW_VIP, MARK_GONE, TASK_DRAINING};
 use skep_ebpf_programs::mesh::Packet;
 use skep_ebpf_programs::mesh::flow_search::Budget;
 
@@ -327,12 +327,13 @@ fn only_active_mesh_flows_are_announced() {
         )
         .is_some()
     };
-    assert!(is_announced(FLOW_MESH, SEEN, SEEN));
-    assert!(is_announced(FLOW_MESH, SEEN | SUSTAINED, 0));
-    assert!(!is_announced(FLOW_MESH, 0, SEEN));
-    assert!(!is_announced(FLOW_MESH, SEEN, 0));
-    assert!(!is_announced(FLOW_MESH, SEEN | RST, SEEN));
-    assert!(!is_announced(FLOW_VIP, SEEN, SEEN));
+    let (none, seen) = (FlowState::empty(), FlowState::SEEN);
+    assert!(is_announced(FLOW_MESH, seen, seen));
+    assert!(is_announced(FLOW_MESH, seen | FlowState::SUSTAINED, none));
+    assert!(!is_announced(FLOW_MESH, none, seen));
+    assert!(!is_announced(FLOW_MESH, seen, none));
+    assert!(!is_announced(FLOW_MESH, seen | FlowState::RST, seen));
+    assert!(!is_announced(FLOW_VIP, seen, seen));
 }
 
 #[test]

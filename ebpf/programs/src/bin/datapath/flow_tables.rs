@@ -6,7 +6,7 @@
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::{HashMap, LruHashMap};
 use skep_ebpf_common::flow_state::{FlowClass, Stage, TCP};
-use skep_ebpf_common::{FLOW_MESH, FlowKey, FlowValue, OVER_QUOTA, Setting};
+use skep_ebpf_common::{FLOW_MESH, FlowKey, FlowState, FlowValue, Setting};
 
 use crate::family::Family;
 use crate::maps::{
@@ -106,7 +106,7 @@ fn insert_established(key: &FlowKey, flow: &FlowValue, now_s: u32) -> bool {
 
 #[inline(always)]
 fn insert_finished(key: &FlowKey, kind: u8, flow: &FlowValue) -> bool {
-    let table = if has_quota(kind, key.protocol) && flow.forward & OVER_QUOTA != 0 {
+    let table = if has_quota(kind, key.protocol) && flow.forward.contains(FlowState::OVER_QUOTA) {
         &UDP_OVER_QUOTA
     } else {
         finished(kind, key.protocol)

@@ -5,8 +5,8 @@
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::flow_state::{Stage, TCP, from_client, from_task, is_control, needs_update, search};
 use skep_ebpf_common::{
-    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, OVER_QUOTA,
-    PublishedValue, SEEN, SUSTAINED,
+    FLOW_MESH, FLOW_VIP, FlowKey, FlowState, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK,
+    PublishedValue,
 };
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
@@ -133,8 +133,12 @@ pub fn have_own_ports() -> u32 {
 /// the insert fails.
 #[inline(always)]
 pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
-    packet.value.forward = if packet.headers.protocol == TCP { 0 } else { SEEN };
-    packet.value.reverse = 0;
+    packet.value.forward = if packet.headers.protocol == TCP {
+        FlowState::empty()
+    } else {
+        FlowState::SEEN
+    };
+    packet.value.reverse = FlowState::empty();
     packet.value.last_seen_s = packet.now_s;
     packet.value.client_end = 0;
     packet.value.sequence = 0;
@@ -150,7 +154,7 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
         }
     }
     if flow_tables::has_quota(kind, packet.key.protocol) && flood_protection::is_over_quota(packet) != 0 {
-        packet.value.forward |= OVER_QUOTA;
+        packet.value.forward |= FlowState::OVER_QUOTA;
     }
     flow_tables::insert_new(&packet.key, kind, &packet.value)
 }
@@ -164,7 +168,7 @@ pub fn touch_forward<A: Family>(packet: &PacketScratch<A>, found: Found) -> bool
     }
     let is_established = found.stage == Stage::Established;
     if !is_established && packet.headers.protocol != TCP && found.value.last_seen_s != packet.now_s {
-        found.value.forward |= SUSTAINED;
+        found.value.forward |= FlowState::SUSTAINED;
     }
     update_last_seen(packet, found.value);
     (!is_established || is_control(packet.headers.tcp_flags))
@@ -208,8 +212,8 @@ fn handle_task_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue
         from_task(flow, &packet.headers.segment());
         stage.next(flow)
     } else {
-        if flow.reverse != SEEN {
-            flow.reverse = SEEN;
+        if flow.reverse != FlowState::SEEN {
+            flow.reverse = FlowState::SEEN;
         }
         // A flow with just one request and one response is not worth an entry among the established flows.
         Stage::Finished

@@ -7,8 +7,8 @@
 use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    DropReason, FIN, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowValue, HostAliasValue,
-    RuleKey, SEEN, Sample, ViolationKey, Workload, WorkloadFlags,
+    DropReason, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowState, FlowValue,
+    HostAliasValue, RuleKey, Sample, ViolationKey, Workload, WorkloadFlags,
 };
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
@@ -169,12 +169,12 @@ fn generation_for<A: Family>(scratch: &Scratch<A>, decision: Decision) -> u32 {
 #[inline(always)]
 fn infer_reply_state<A: Family>(headers: &Headers<A>, flow: &mut FlowValue) {
     let flags = headers.tcp_flags;
-    if flags & (TCP_SYN | TCP_ACK) == TCP_ACK && flow.forward & SEEN == 0 {
-        flow.forward |= SEEN;
-        flow.reverse |= SEEN;
+    if flags & (TCP_SYN | TCP_ACK) == TCP_ACK && !flow.forward.contains(FlowState::SEEN) {
+        flow.forward |= FlowState::SEEN;
+        flow.reverse |= FlowState::SEEN;
     }
     if flags & TCP_FIN != 0 {
-        flow.reverse |= FIN;
+        flow.reverse |= FlowState::FIN;
     }
 }
 

@@ -8,7 +8,7 @@ use aya_ebpf::helpers::bpf_get_prandom_u32;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
     Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_BYPASSED,
-    FLOW_VIP, FlowKey, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, POLICY_OVERLAY, RST, SEEN,
+    FLOW_VIP, FlowKey, FlowState, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, POLICY_OVERLAY,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -166,7 +166,7 @@ pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratc
     if A::of(&found.value.task) != from.source_be || found.value.flags == FLOW_BYPASSED {
         return false;
     }
-    if found.value.reverse & SEEN == 0
+    if !found.value.reverse.contains(FlowState::SEEN)
         && packet.headers.protocol == TCP
         && port_collisions::is_for_direct_connection(&packet.headers, found.value)
     {
@@ -260,7 +260,7 @@ fn pick<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, b
 #[inline(never)]
 fn end(key: &FlowKey) {
     if let Some(found) = flows::find(key, FLOW_VIP) {
-        found.value.reverse |= RST;
+        found.value.reverse |= FlowState::RST;
     }
 }
 
