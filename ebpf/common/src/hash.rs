@@ -25,8 +25,8 @@ pub fn flow_hash(seed: u64, client: &Address, client_port_be: u16, port_be: u16,
     mix(mix(mix(seed ^ high) ^ low) ^ ports)
 }
 
-/// Hashes only the client's address, for ports with `published::BY_CLIENT`. For IPv6, only the /64 prefix is
-/// hashed, because a host chooses addresses freely within it (RFC 8981).
+/// Hashes only the client's address, for ports with `PublishedFlags::BY_CLIENT`. For IPv6, only the /64
+/// prefix is hashed, because a host chooses addresses freely within it (RFC 8981).
 #[inline(always)]
 pub fn client_hash(seed: u64, client: &Address) -> u64 {
     let w = &client.words_be;

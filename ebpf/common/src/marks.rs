@@ -5,7 +5,7 @@
 //! sets one after them. `agent/network/src/core/netfilter.rs` has the order.
 
 /// The mark with which an uplink's program passes a client's packet to the node's firewall. See
-/// [`crate::published::DOCKER_USER`].
+/// [`crate::PublishedFlags::DOCKER_USER`].
 pub const UNFILTERED_MARK: u32 = 0x736b_0055;
 /// The mark with which the firewall returns such a packet to the data plane, if its rules allow it.
 pub const ADMITTED_MARK: u32 = 0x736b_0040;

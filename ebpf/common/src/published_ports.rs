@@ -34,8 +34,7 @@ pub struct PublishedValue {
     /// The number of *retired* records: tasks as they were in earlier versions of the list. These records
     /// follow the current tasks in `TASKS`.
     pub retired: u16,
-    /// Bits of [`published`].
-    pub flags: u32,
+    pub flags: PublishedFlags,
     /// The version of the port's tasks and affinity, or 0 if they have never changed. It is the time of the
     /// last change, in units of 1/[`VERSIONS_PER_S`] s of CLOCK_MONOTONIC. Each change gets a higher version.
     /// Versions of different nodes are not comparable.
@@ -49,6 +48,13 @@ impl PublishedValue {
     #[inline(always)]
     pub const fn records(&self) -> u32 {
         self.tasks + self.retired as u32
+    }
+
+    /// Whether the node's stack handles the port instead of the routing mesh.
+    #[inline(always)]
+    pub fn is_left_to_host(&self) -> bool {
+        let flags = PublishedFlags::HOST | PublishedFlags::PASSED;
+        self.flags.intersects(flags)
     }
 }
 
@@ -73,29 +79,33 @@ pub const fn is_recent(version: u32, now_s: u32) -> bool {
     version != 0 && now_s <= version / VERSIONS_PER_S + SETTLE_TIME_S
 }
 
-/// `PublishedValue::flags`.
-pub mod published {
-    /// Replies leave from the task's node.
-    pub const DSR: u32 = 1;
-    /// The node's Docker Engine publishes the port. The programs only check who may connect, and leave the
-    /// rest to the node's stack.
-    pub const HOST: u32 = 2;
-    /// The client's address alone chooses the row, so all connections of one client reach one task.
-    pub const BY_CLIENT: u32 = 4;
-    /// The loader sets this flag after [`BY_CLIENT`] was switched on or off. The switch changes the hash, so
-    /// an open connection may now hash to a different row than it did when it was opened.
-    pub const AFFINITY_CHANGED: u32 = 8;
-    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's firewall,
-    /// which forwards them.
-    pub const PASSED: u32 = 16;
-    /// The port may have had [`PASSED`] earlier. TCP connections that were opened while it had that flag
-    /// still go to the firewall.
-    pub const WAS_PASSED: u32 = 32;
-    /// The host has rules of its own. A packet that can open a flow must pass the firewall first. With
-    /// IPv6, it is refused instead. The flag applies only on the entry node.
-    pub const DOCKER_USER: u32 = 1 << 14;
-    /// The deny list has entries, so the programs look up each client.
-    pub const DENY_LIST: u32 = 1 << 15;
+bitflags::bitflags! {
+    /// How a published port is served.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct PublishedFlags: u32 {
+        /// Replies leave from the task's node.
+        const DSR = 1;
+        /// The node's Docker Engine publishes the port. The programs only check who may connect, and leave
+        /// the rest to the node's stack.
+        const HOST = 2;
+        /// The client's address alone chooses the row, so all connections of one client reach one task.
+        const BY_CLIENT = 4;
+        /// The loader sets this flag after [`Self::BY_CLIENT`] was switched on or off. The switch changes the
+        /// hash, so an open connection may now hash to a different row than it did when it was opened.
+        const AFFINITY_CHANGED = 8;
+        /// The service still runs in Docker Swarm. Packets to the node's own addresses go to the node's
+        /// firewall, which forwards them.
+        const PASSED = 16;
+        /// The port may have had [`Self::PASSED`] earlier. TCP connections that were opened while it had that
+        /// flag still go to the firewall.
+        const WAS_PASSED = 32;
+        /// The host has rules of its own. A packet that can open a flow must pass the firewall first. With
+        /// IPv6, it is refused instead. The flag applies only on the entry node.
+        const DOCKER_USER = 1 << 14;
+        /// The deny list has entries, so the programs look up each client.
+        const DENY_LIST = 1 << 15;
+    }
 }
 
 /// The key of `ALLOWED`: one allowed prefix of client addresses, in a numbered set. See
@@ -164,7 +174,7 @@ pub const MAX_TASKS: u32 = 1 << 18;
 /// The capacity of `PUBLISHED`. The managers accept 40,000 published ports
 /// (`control/orchestrator/src/network/port_limit.rs`), and each port has up to two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
-/// The max number of entries in `PUBLISHED` for ports with [`published::HOST`].
+/// The max number of entries in `PUBLISHED` for ports with [`PublishedFlags::HOST`].
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;
 
 const _: () = assert!(size_of::<PublishedKey>() == 20);

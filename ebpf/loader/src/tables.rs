@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
-use skep_ebpf_common::{PortRange, RuleKey, Workload};
+use skep_ebpf_common::{PortRange, PublishedFlags, RuleKey, Workload};
 
 /// The settings that are fixed for the lifetime of a node's data plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -298,8 +298,7 @@ pub struct PublishedEntry {
     pub algorithm: u32,
     /// VNI of the ingress network the tasks' addresses belong to.
     pub ingress_vni: u32,
-    /// The port's flags, a combination of the bits in [`crate::published`].
-    pub flags: u32,
+    pub flags: PublishedFlags,
     /// The dedicated floating IP on which the port is published. If `None`, the port is published on the
     /// node's addresses and on all floating IPs that are not dedicated.
     pub floating_ip: Option<IpAddr>,

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use skep_ebpf_common::flow_state::is_open;
 use skep_ebpf_common::hash::{client_hash, flow_hash};
 use skep_ebpf_common::{
-    Address, Announcement, FLOW_MESH, FlowKey, FlowState, FlowValue, MARK_SILENT, PublishedValue, RouteKey,
-    RouteValue, Row, SETTLE_TIME_S, TaskValue, published,
+    Address, Announcement, FLOW_MESH, FlowKey, FlowState, FlowValue, MARK_SILENT, PublishedFlags,
+    PublishedValue, RouteKey, RouteValue, Row, SETTLE_TIME_S, TaskValue,
 };
 
 use crate::core::backend_rows::{self, Candidate};
@@ -97,7 +97,7 @@ impl Service {
 
 /// The number of a flow's row, as the eBPF programs compute it.
 fn row_number(port: &PublishedValue, key: &RouteKey) -> u32 {
-    let hash = if port.flags & published::BY_CLIENT == 0 {
+    let hash = if !port.flags.contains(PublishedFlags::BY_CLIENT) {
         flow_hash(
             port.seed,
             &key.client,

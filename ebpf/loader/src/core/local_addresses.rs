@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use skep_ebpf_common::{Address, LocalAddressValue, PLACEHOLDERS, PLACEHOLDERS_COUNT, published};
+use skep_ebpf_common::{Address, LocalAddressValue, PLACEHOLDERS, PLACEHOLDERS_COUNT, PublishedFlags};
 
 use crate::core::map_contents::{address, network_order};
 use crate::tables::{FloatingIpEntry, Tables};
@@ -49,7 +49,7 @@ pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, Loc
     let has_ipv6 = tables
         .published_v6
         .iter()
-        .any(|entry| entry.flags & published::HOST == 0);
+        .any(|entry| !entry.flags.contains(PublishedFlags::HOST));
     others
         .chain(uplinks)
         .chain(floating)

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use skep_ebpf_common::{
-    Address, MAX_PUBLISHED_BY_HOST, PUBLISHED_V6, PublishedKey, TASK_DRAINING, TaskValue, published,
+    Address, MAX_PUBLISHED_BY_HOST, PUBLISHED_V6, PublishedFlags, PublishedKey, TASK_DRAINING, TaskValue,
 };
 
 use crate::core::backend_rows::{self, Candidate};
@@ -57,7 +57,7 @@ pub fn groups<'a>(tables: &'a Tables, refused: &mut Vec<(u16, String)>) -> Vec<G
     let mut ports = keyed_ports(tables);
     let mut host_ports = 0;
     ports.retain(|(_, entry)| {
-        let is_host_port = entry.flags & published::HOST != 0;
+        let is_host_port = entry.flags.contains(PublishedFlags::HOST);
         host_ports += u32::from(is_host_port);
         let checked = if is_host_port && host_ports > MAX_PUBLISHED_BY_HOST {
             Err(PublishError::PortTableFull)

@@ -1,5 +1,5 @@
 //! Writes the deny list. It is not part of [`crate::Tables`], because it is too large to compare in each
-//! sync. It applies to the ports that have the flag [`crate::published::DENY_LIST`].
+//! sync. It applies to the ports that have the flag [`crate::PublishedFlags::DENY_LIST`].
 
 use ipnet::IpNet;
 

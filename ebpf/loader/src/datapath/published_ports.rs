@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_ebpf_common::{
-    LAST_REPLY_TIME_S, MAX_PUBLISHED, NO_ROWS, PublishedKey, PublishedValue, TASK_DRAINING, is_recent,
-    published,
+    LAST_REPLY_TIME_S, MAX_PUBLISHED, NO_ROWS, PublishedFlags, PublishedKey, PublishedValue, TASK_DRAINING,
+    is_recent,
 };
 
 use super::{Datapath, DatapathError};
@@ -89,7 +89,7 @@ impl Datapath {
             let new = task_list_history::update(&old, &group.tasks, next, now.as_secs() as u32);
             let changes_affinity = |(key, entry): &KeyedPort| {
                 let actual = self.maps.published.actual.get(key);
-                actual.is_some_and(|port| (port.flags ^ entry.flags) & published::BY_CLIENT != 0)
+                actual.is_some_and(|port| (port.flags ^ entry.flags).contains(PublishedFlags::BY_CLIENT))
             };
             let is_changed = new.is_some() || group.ports.iter().any(changes_affinity);
             group.version = if is_changed { next } else { port.version };
@@ -197,7 +197,7 @@ impl Datapath {
             algorithm: entry.algorithm,
             target_port_be: entry.target_port.to_be(),
             retired: location.retired,
-            flags: entry.flags | old.map_or(0, |old| old.flags & published::AFFINITY_CHANGED),
+            flags: entry.flags | (old.unwrap_or_default().flags & PublishedFlags::AFFINITY_CHANGED),
             version: location.version,
             allowed,
         };
@@ -205,10 +205,10 @@ impl Datapath {
             return Ok(());
         }
         if let Some(old) = old {
-            if (old.flags ^ entry.flags) & published::BY_CLIENT != 0 {
-                value.flags |= published::AFFINITY_CHANGED;
+            if (old.flags ^ entry.flags).contains(PublishedFlags::BY_CLIENT) {
+                value.flags |= PublishedFlags::AFFINITY_CHANGED;
             } else if !is_recent(old.version, Self::now()?.as_secs() as u32) {
-                value.flags &= !published::AFFINITY_CHANGED;
+                value.flags.remove(PublishedFlags::AFFINITY_CHANGED);
             }
         }
         report.rows_changed |= old.map_or(0, |old| old.version) != value.version;
@@ -223,7 +223,8 @@ impl Datapath {
         let gone: Vec<PublishedKey> = actual.filter(|key| !desired.contains(key)).copied().collect();
         let until_s = Self::now()?.as_secs() as u32 + LAST_REPLY_TIME_S;
         for key in &gone {
-            if self.maps.published.actual[key].flags & published::HOST == 0 {
+            let flags = self.maps.published.actual[key].flags;
+            if !flags.contains(PublishedFlags::HOST) {
                 self.maps.withdrawn_ports.insert(*key, until_s)?;
             }
             self.maps.published.remove(key)?;

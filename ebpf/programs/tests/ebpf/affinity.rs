@@ -39,7 +39,7 @@ fn tasks(connections: &[(TcpStream, u8)]) -> BTreeSet<u8> {
 }
 
 /// Updates the nodes one at a time. No connection may break.
-fn switch(lab: &mut Lab, flags: u32, open: &[(TcpStream, u8)]) {
+fn switch(lab: &mut Lab, flags: PublishedFlags, open: &[(TcpStream, u8)]) {
     for entry in &mut lab.tables.published {
         entry.flags = flags;
     }
@@ -65,7 +65,7 @@ fn client_stays_with_one_task_and_older_connections_survive() {
     let mut open = connect(&lab);
     assert!(tasks(&open).len() > 4);
 
-    switch(&mut lab, published::BY_CLIENT, &open);
+    switch(&mut lab, PublishedFlags::BY_CLIENT, &open);
     let mut reached = BTreeSet::new();
     for last in 101..107 {
         let client = Ipv4Addr::new(192, 0, 2, last);
@@ -79,7 +79,7 @@ fn client_stays_with_one_task_and_older_connections_survive() {
     }
     assert!(reached.len() > 1, "clients are spread");
 
-    switch(&mut lab, 0, &open);
+    switch(&mut lab, PublishedFlags::empty(), &open);
     assert!(tasks(&connect(&lab)).len() > 4);
 }
 
@@ -103,9 +103,9 @@ fn a_node_with_an_older_table_resets_no_connection() {
     };
     // The client's row has one of these orders.
     for [entry, behind, new] in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        publish(&mut lab, &[entry, behind], 0);
+        publish(&mut lab, &[entry, behind], PublishedFlags::empty());
         lab.sync();
-        publish(&mut lab, &[0, 1, 2], 0);
+        publish(&mut lab, &[0, 1, 2], PublishedFlags::empty());
         lab.sync_one(usize::from(new));
         lab.sync_one(usize::from(entry));
         let to = (node_address(1 + u32::from(entry)), 8080);
@@ -117,7 +117,7 @@ fn a_node_with_an_older_table_resets_no_connection() {
             }
         };
         let open: Vec<TcpStream> = lab.client.run(|| (0..10).map(|_| to_new_task()).collect());
-        publish(&mut lab, &[0, 1, 2], published::BY_CLIENT);
+        publish(&mut lab, &[0, 1, 2], PublishedFlags::BY_CLIENT);
         lab.sync_one(usize::from(entry));
         let assert_alive = |when: &str| {
             for stream in &open {

@@ -122,7 +122,7 @@ fn open_connection_ends_when_client_is_no_longer_allowed() {
 #[test]
 fn an_open_connection_ends_when_its_client_is_banned() {
     assert_open_connection_ends(|lab| {
-        lab.tables.published[1].flags |= published::DENY_LIST;
+        lab.tables.published[1].flags |= PublishedFlags::DENY_LIST;
         let datapath = lab.nodes[1].datapath.as_mut().expect("open");
         datapath
             .update_bans(&networks(&["192.0.2.0/24"]), &[])
@@ -197,7 +197,7 @@ fn host_port_is_limited_and_handled_by_kernel_stack() {
     let mut lab = lab(&[]);
     serve(&lab.nodes[0].space, 8090, "host");
     lab.tables.published.push(PublishedEntry {
-        flags: published::HOST,
+        flags: PublishedFlags::HOST,
         allowed: networks(&["192.0.2.100/32"]),
         ..published(8090, [])
     });

@@ -54,7 +54,7 @@ fn lab() -> Lab {
     lab.container(0, &[(INGRESS, ingress(10))]);
     lab.add_floating_ip(FLOATING_IP, false);
     let tcp = PublishedEntry {
-        flags: published::DOCKER_USER,
+        flags: PublishedFlags::DOCKER_USER,
         ..published(8080, [(ingress(10), 1)])
     };
     let udp = PublishedEntry {
@@ -62,7 +62,7 @@ fn lab() -> Lab {
         ..tcp.clone()
     };
     let empty = PublishedEntry {
-        flags: published::DOCKER_USER,
+        flags: PublishedFlags::DOCKER_USER,
         ..published(8081, [])
     };
     lab.tables.published = vec![tcp, udp, empty];

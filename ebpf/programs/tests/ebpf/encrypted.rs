@@ -79,7 +79,7 @@ fn published_ports_take_the_tunnel_where_the_mesh_is_encrypted() {
         rows_log2: 4,
         algorithm: backend_rows::ALGORITHM,
         ingress_vni: INGRESS,
-        flags: 0,
+        flags: PublishedFlags::empty(),
         floating_ip: None,
         allowed: [].into(),
         tasks: [PublishedTask {

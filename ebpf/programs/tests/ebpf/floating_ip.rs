@@ -196,8 +196,8 @@ fn replies_of_a_dsr_port_pass_no_other_node() {
         after.received - before.received
     };
     // The active node sees the client's acknowledgements in both modes, but the data in only one.
-    let mesh = packets(0);
-    let direct = packets(published::DSR);
+    let mesh = packets(PublishedFlags::empty());
+    let direct = packets(PublishedFlags::DSR);
     assert!(mesh > direct, "{mesh} packets by the mesh, {direct} directly");
     assert_eq!(lab.nodes[0].drops(DropReason::NoRoute), 0);
 }

@@ -38,7 +38,7 @@ fn lab() -> Lab {
     lab.tables.published = vec![
         published(8080, here),
         PublishedEntry {
-            flags: published::DSR,
+            flags: PublishedFlags::DSR,
             ..published(8081, here)
         },
         // Published in mode local, with all its tasks on other nodes.

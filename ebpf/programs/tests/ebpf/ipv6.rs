@@ -321,7 +321,7 @@ fn mesh() -> Lab {
 #[test]
 fn node_with_firewall_rules_refuses_only_its_own_clients() {
     let mut lab = mesh();
-    lab.tables.published_v6[0].flags = published::DOCKER_USER;
+    lab.tables.published_v6[0].flags = PublishedFlags::DOCKER_USER;
     lab.sync_one(0);
     assert_refused(&lab.client, node_address_v6(1), 8080);
     let output: Vec<String> = (0..40)

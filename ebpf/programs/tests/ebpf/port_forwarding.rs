@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use skep_ebpf_loader::published::{PASSED, WAS_PASSED};
+use skep_ebpf_loader::PublishedFlags;
 
 use crate::lab::{CLIENT, Lab, node_address};
 use crate::workloads::*;
@@ -18,7 +18,7 @@ fn forwarded_connection_stays_with_stack_when_mesh_takes_port() {
     let node = &lab.nodes[0].space;
     let listener = node.run(|| TcpListener::bind("0.0.0.0:8080")).expect("listen");
     lab.tables.published = vec![published(8080, [(ingress(10), 1)])];
-    lab.tables.published[0].flags = PASSED;
+    lab.tables.published[0].flags = PublishedFlags::PASSED;
     lab.sync();
     let to = node_address(1);
     let mut client = connect_from(&lab.client, 40_000, to, 8080).expect("connect");
@@ -32,7 +32,7 @@ fn forwarded_connection_stays_with_stack_when_mesh_takes_port() {
     let (mut served, _) = accepted.expect("the stack gets the connection");
     served.set_read_timeout(Some(IO_TIMEOUT)).expect("set");
 
-    lab.tables.published[0].flags = WAS_PASSED;
+    lab.tables.published[0].flags = PublishedFlags::WAS_PASSED;
     lab.sync();
     let output = fetch_from(&lab.client, 40_001, to, 8080).expect("a new connection");
     assert_eq!(output, format!("task {CLIENT}"));

@@ -399,7 +399,7 @@ fn routes_work_in_an_encrypted_mesh_on_a_dedicated_address_with_affinity() {
     let mut tcp = sessions(&lab, 30);
     let udp = open(&lab, 30);
     for port in &mut lab.tables.published {
-        port.flags |= published::BY_CLIENT;
+        port.flags |= PublishedFlags::BY_CLIENT;
     }
     assert!(lab.sync().iter().all(|report| report.rows_changed));
     assert_same_tasks(&udp, "unsettled");

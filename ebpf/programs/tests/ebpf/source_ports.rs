@@ -139,7 +139,7 @@ fn datagrams_leave_from_the_published_port_and_replies_reach_the_sender() {
 #[test]
 fn replies_pass_the_rules_of_a_host_that_has_some() {
     let mut lab = lab(&[FIRST, SECOND, REMOTE]);
-    lab.tables.published[0].flags = published::DOCKER_USER;
+    lab.tables.published[0].flags = PublishedFlags::DOCKER_USER;
     lab.sync();
     let host = &lab.nodes[0].space.name;
     let nft = |line: &str| command(&format!("ip netns exec {host} nft {line}"));

@@ -55,7 +55,7 @@ pub fn published(port: u16, tasks: impl IntoIterator<Item = (Ipv4Addr, u32)>) ->
         rows_log2: 8,
         algorithm: backend_rows::ALGORITHM,
         ingress_vni: INGRESS,
-        flags: 0,
+        flags: PublishedFlags::empty(),
         floating_ip: None,
         allowed: [].into(),
         tasks: tasks.into_iter().map(task).collect(),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{
-    FloatingIpEntry, Protocol, PublishedEntry, PublishedTask, Tables, backend_rows, published,
+    FloatingIpEntry, Protocol, PublishedEntry, PublishedFlags, PublishedTask, Tables, backend_rows,
 };
 use skep_model::{Address, Assignments, PublishMode, TaskAssignment, address_ports};
 
@@ -87,7 +87,7 @@ pub fn host_entries(assignments: &Assignments, floating_ips: &[FloatingIpEntry])
             rows_log2: *backend_rows::ROWS_LOG2.start(),
             algorithm: backend_rows::ALGORITHM,
             ingress_vni: 0,
-            flags: published::HOST,
+            flags: PublishedFlags::HOST,
             floating_ip: *address,
             allowed: allowed.clone(),
             tasks: no_tasks.clone(),

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
-use skep_ebpf_loader::{Tables, published};
+use skep_ebpf_loader::{PublishedFlags, Tables};
 use skep_model::{Assignments, DenyList, DenyListChanges};
 
 use crate::access::core::allow_lists::{base_chain, scoped_ports};
@@ -51,7 +51,7 @@ impl DenyRules {
 /// Makes the data plane check the clients of all published ports against the deny list.
 pub fn mark_ports(tables: &mut Tables) {
     for entry in tables.published.iter_mut().chain(&mut tables.published_v6) {
-        entry.flags |= published::DENY_LIST;
+        entry.flags |= PublishedFlags::DENY_LIST;
     }
 }
 

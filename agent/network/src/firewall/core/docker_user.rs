@@ -14,7 +14,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use skep_ebpf_loader::{
-    ADMITTED_MARK, ADMITTED_WITHOUT_DF, PublishedEntry, Tables, UNFILTERED_MARK, published,
+    ADMITTED_MARK, ADMITTED_WITHOUT_DF, PublishedEntry, PublishedFlags, Tables, UNFILTERED_MARK,
 };
 use skep_host::core::iptables::{ListedChain, ListedRule};
 use skep_model::GWBRIDGE;
@@ -105,15 +105,15 @@ pub fn has_rules(rules: &[ListedRule]) -> bool {
 /// Subjects the routing mesh's ports in `tables` to the host's rules. IPv6 clients cannot be filtered. So if
 /// there are IPv6 rules, the ports without an allow list are closed to them. Returns a warning for those.
 pub fn restrict_ports(tables: &mut Tables, rules: DockerUser) -> Vec<Problem> {
-    let is_in_mesh = |entry: &PublishedEntry| entry.flags & published::HOST == 0;
+    let is_in_mesh = |entry: &PublishedEntry| !entry.flags.contains(PublishedFlags::HOST);
     if rules.has_ipv4_rules {
         for entry in tables.published.iter_mut().filter(|entry| is_in_mesh(entry)) {
-            entry.flags |= published::DOCKER_USER;
+            entry.flags |= PublishedFlags::DOCKER_USER;
         }
     }
     if rules.closes_mesh() {
         for entry in tables.published_v6.iter_mut().filter(|entry| is_in_mesh(entry)) {
-            entry.flags |= published::DOCKER_USER;
+            entry.flags |= PublishedFlags::DOCKER_USER;
         }
     }
     if !rules.has_ipv6_rules {
@@ -123,7 +123,7 @@ pub fn restrict_ports(tables: &mut Tables, rules: DockerUser) -> Vec<Problem> {
     let mut closed = Vec::new();
     for entry in &mut tables.published_v6 {
         if is_in_mesh(entry) && entry.allowed.is_empty() {
-            entry.flags |= published::DOCKER_USER;
+            entry.flags |= PublishedFlags::DOCKER_USER;
             closed.push((entry.published_port, protocol_name(entry.protocol)));
         }
     }

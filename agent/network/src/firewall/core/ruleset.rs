@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::{
-    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, Tables, UNFILTERED_MARK, placeholders,
-    published,
+    GwbridgeEntry, PLACEHOLDERS, PLACEHOLDERS_PREFIX, Protocol, PublishedFlags, Tables, UNFILTERED_MARK,
+    placeholders,
 };
 
 use crate::core::constants::{DNS_PORT, MESH_ADDRESS, RESOLVER};
@@ -82,7 +82,7 @@ pub struct DedicatedPort {
 pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
     let placeholders = placeholders(&tables.floating_ips);
     let ports = tables.published.iter().filter_map(|entry| {
-        if entry.flags & published::HOST != 0 {
+        if entry.flags.contains(PublishedFlags::HOST) {
             return None;
         }
         let address = entry.floating_ip?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use skep_ebpf_loader::{COLUMNS, PublishedEntry, PublishedTask, Tables, published};
+use skep_ebpf_loader::{COLUMNS, PublishedEntry, PublishedFlags, PublishedTask, Tables};
 use skep_model::{
     Address, Assignments, IngressMode, PortConfig, PublishMode, PublishedServiceAssignment, v4, v6,
 };
@@ -139,21 +139,19 @@ fn demote_lost_tasks(tasks: &mut [PublishedTask], health: &NodeHealth) {
 }
 
 /// The data plane's flags for the service's ports.
-fn flags(service: &PublishedServiceAssignment) -> u32 {
+fn flags(service: &PublishedServiceAssignment) -> PublishedFlags {
     let mut flags = match service.mode() {
-        IngressMode::Mesh | IngressMode::Local => 0,
-        IngressMode::Dsr => published::DSR,
+        IngressMode::Mesh | IngressMode::Local => PublishedFlags::empty(),
+        IngressMode::Dsr => PublishedFlags::DSR,
     };
-    if service.client_affinity {
-        flags |= published::BY_CLIENT;
-    }
+    flags.set(PublishedFlags::BY_CLIENT, service.client_affinity);
     flags
 }
 
 /// Makes the ports in mode `dsr` reply through the entry node.
 pub fn suspend_dsr(tables: &mut Tables) {
     for entry in tables.published.iter_mut().chain(&mut tables.published_v6) {
-        entry.flags &= !published::DSR;
+        entry.flags.remove(PublishedFlags::DSR);
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
-use skep_ebpf_loader::{MESH_ADDRESS_V6, Protocol, Tables, published};
+use skep_ebpf_loader::{MESH_ADDRESS_V6, Protocol, PublishedFlags, Tables};
 
 use crate::core::netfilter::{DNAT_PORTS, SNAT_INBOUND};
 use crate::core::nft_syntax::{port_set, sorted_set};
@@ -19,7 +19,7 @@ pub fn ports(tables: &Tables, routed: &BTreeSet<Ipv6Addr>) -> BTreeSet<Port> {
     }
     let entries = tables.published_v6.iter();
     entries
-        .filter(|entry| entry.floating_ip.is_none() && entry.flags & published::HOST == 0)
+        .filter(|entry| entry.floating_ip.is_none() && !entry.flags.contains(PublishedFlags::HOST))
         .map(|entry| Port {
             protocol: entry.protocol,
             number: entry.published_port,

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
+use skep_ebpf_loader::{Protocol, PublishedEntry, PublishedFlags, Tables};
 
 use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{SNAT_SOURCE_PORTS, SOURCE_PORT_ZONE};
@@ -131,7 +131,7 @@ fn remap_chain(name: &str, first: u16, last: u16) -> String {
 /// from the server's own port.
 fn intercepted_ports(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     let is_taken = |entry: &&PublishedEntry| {
-        let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;
+        let keeps_port = entry.flags.contains(PublishedFlags::HOST) && protocol == Protocol::Udp;
         entry.protocol == protocol && entry.floating_ip.is_none() && !keeps_port
     };
     let entries = entries.iter().filter(is_taken);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use skep_ebpf_loader::{Protocol, PublishedEntry, published};
+use skep_ebpf_loader::{Protocol, PublishedEntry, PublishedFlags};
 use skep_model::api::advice::Advice;
 
 use crate::access::core::address_set::AddressSet;
@@ -41,10 +41,10 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
     for entry in entries.iter_mut().filter(|entry| entry.floating_ip.is_none()) {
         let ports = by_number.get(&(entry.protocol, entry.published_port));
         let ports = ports.map_or(&[][..], Vec::as_slice);
-        if entry.flags & published::HOST == 0 {
+        if !entry.flags.contains(PublishedFlags::HOST) {
             entry.flags |= match ports.iter().any(|port| port.is_forwarded_by(host.own)) {
-                true => published::PASSED,
-                false => published::WAS_PASSED,
+                true => PublishedFlags::PASSED,
+                false => PublishedFlags::WAS_PASSED,
             };
         }
         if ports.is_empty() || entry.allowed.is_empty() {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use crate::firewall::core::samples::forwarding_table;
 
-    fn adapted(published_port: u16, allowed: &str) -> (u32, String, usize) {
+    fn adapted(published_port: u16, allowed: &str) -> (PublishedFlags, String, usize) {
         let mut entries = [PublishedEntry {
             protocol: Protocol::Tcp,
             published_port,
@@ -96,7 +96,7 @@ mod tests {
             rows_log2: 0,
             algorithm: skep_ebpf_loader::backend_rows::ALGORITHM,
             ingress_vni: 0,
-            flags: 0,
+            flags: PublishedFlags::empty(),
             floating_ip: None,
             allowed: skep_model::allow_list::parse(allowed).unwrap().into(),
             tasks: Arc::new([]),
@@ -109,12 +109,12 @@ mod tests {
     #[test]
     fn hosts_are_admitted_while_they_check_the_same_list() {
         let (flags, allowed, problems) = adapted(80, "198.51.100.0/24");
-        assert_eq!((flags, problems), (published::PASSED, 0));
+        assert_eq!((flags, problems), (PublishedFlags::PASSED, 0));
         assert_eq!(allowed, "192.0.2.1/32,192.0.2.2/31,198.51.100.0/24");
         let (flags, allowed, _) = adapted(81, "198.51.100.0/24");
         assert_eq!(
             (flags, allowed.as_str()),
-            (published::WAS_PASSED, "198.51.100.0/24")
+            (PublishedFlags::WAS_PASSED, "198.51.100.0/24")
         );
     }
 

@@ -88,10 +88,11 @@ impl Swarm {
         let tasks: Vec<TaskValue> = self.tasks.values().copied().collect();
         let version = task_list_history::next_version(table.port.version, self.now);
         if !is_recent(table.port.version, now_s) {
-            table.port.flags &= !published::AFFINITY_CHANGED;
+            table.port.flags.remove(PublishedFlags::AFFINITY_CHANGED);
         }
-        if (table.port.flags & published::BY_CLIENT != 0) != self.by_client {
-            table.port.flags = (table.port.flags ^ published::BY_CLIENT) | published::AFFINITY_CHANGED;
+        if table.port.flags.contains(PublishedFlags::BY_CLIENT) != self.by_client {
+            table.port.flags.toggle(PublishedFlags::BY_CLIENT);
+            table.port.flags.insert(PublishedFlags::AFFINITY_CHANGED);
             table.port.version = version;
         }
         if let Some(records) = task_list_history::update(&table.records, &tasks, version, now_s) {
@@ -293,7 +294,7 @@ impl Node for View<'_> {
 
 impl History for View<'_> {
     fn has_affinity_changed(&self) -> bool {
-        self.table().port.flags & published::AFFINITY_CHANGED != 0
+        self.table().port.flags.contains(PublishedFlags::AFFINITY_CHANGED)
     }
     fn is_member(&self, node: u32) -> bool {
         node != 0
@@ -302,7 +303,7 @@ impl History for View<'_> {
         let table = self.swarm.table(self.node);
         let mut port = table.port;
         if other {
-            port.flags ^= published::BY_CLIENT;
+            port.flags ^= PublishedFlags::BY_CLIENT;
         }
         self.ranking.begin(port.seed, row_number(&port, &self.key));
         for (index, task) in table.records.iter().enumerate() {

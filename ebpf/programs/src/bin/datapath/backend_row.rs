@@ -6,7 +6,7 @@
 use core::ops::ControlFlow::Continue;
 
 use skep_ebpf_common::hash::client_hash;
-use skep_ebpf_common::{COLUMNS, NO_ROWS, NO_TASK, PublishedValue, Row, TaskValue, published};
+use skep_ebpf_common::{COLUMNS, NO_ROWS, NO_TASK, PublishedFlags, PublishedValue, Row, TaskValue};
 use skep_ebpf_programs::headers::Headers;
 
 use crate::bounded_loops::repeat;
@@ -39,7 +39,7 @@ pub fn choose<A: Family>(scratch: &mut Scratch<A>) {
 /// port's affinity setting were reversed.
 #[inline(always)]
 fn number<A: Family>(port: &PortScratch, headers: &Headers<A>, other: bool) -> u32 {
-    let hash = if (port.published.flags & published::BY_CLIENT != 0) == other {
+    let hash = if port.published.flags.contains(PublishedFlags::BY_CLIENT) == other {
         port.hash
     } else {
         client_hash(port.published.seed, &headers.tuple.source_be.address()) as u32

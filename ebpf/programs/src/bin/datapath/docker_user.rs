@@ -6,7 +6,7 @@
 
 use skep_ebpf_common::{
     ADMITTED_MARK, ADMITTED_WITHOUT_DF, Address, DropReason, FLOW_FLOATING_IP, ORIGIN_UPLINK, OWN_DEDICATED,
-    OWN_FLOATING_IP, published,
+    OWN_FLOATING_IP, PublishedFlags,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
@@ -22,7 +22,7 @@ use crate::{flows, mesh};
 /// succeeded.
 #[inline(always)]
 pub fn applies<A: Family>(port: &PortScratch, headers: &Headers<A>) -> bool {
-    port.published.flags & published::DOCKER_USER != 0 && headers.opens()
+    port.published.flags.contains(PublishedFlags::DOCKER_USER) && headers.opens()
 }
 
 /// Whether a packet on the node's own veth pair is one that the firewall has admitted.

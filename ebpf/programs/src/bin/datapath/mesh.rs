@@ -6,7 +6,8 @@ use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_LEAF, FLOW_DSR, FLOW_FLOATING_IP, FLOW_MESH, FlowValue, GATEWAY_MAC,
     HOLDER_TTL_S, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader,
-    ORIGIN_HOST, ORIGIN_UPLINK, OUTER_LEAF_ONLY, OWN_MULTIHOMED, PublishedKey, PublishedValue, published,
+    ORIGIN_HOST, ORIGIN_UPLINK, OUTER_LEAF_ONLY, OWN_MULTIHOMED, PublishedFlags, PublishedKey,
+    PublishedValue,
 };
 use skep_ebpf_programs::headers::{Headers, TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
@@ -204,7 +205,9 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         task_be,
     );
     let mut flags = scratch.mesh.flow_flags as u8;
-    if scratch.port.published.flags & published::DSR != 0 && scratch.mesh.origin == u32::from(ORIGIN_UPLINK) {
+    if scratch.port.published.flags.contains(PublishedFlags::DSR)
+        && scratch.mesh.origin == u32::from(ORIGIN_UPLINK)
+    {
         flags |= FLOW_DSR;
     }
     if scratch.mesh.state.action == Action::Open {

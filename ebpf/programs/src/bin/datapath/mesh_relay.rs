@@ -2,7 +2,7 @@
 //! this node has no flow for it. So a compromised node could send anything in its place, unless the reply
 //! must come from a published port.
 
-use skep_ebpf_common::{Address, DropReason, PublishedKey, published};
+use skep_ebpf_common::{Address, DropReason, PublishedFlags, PublishedKey};
 use skep_ebpf_programs::headers::FORM_LATER_FRAGMENT;
 use skep_ebpf_programs::verdict::Verdict;
 
@@ -58,7 +58,7 @@ fn is_from_published_port<A: Family>(packet: &mut PacketScratch<A>) -> bool {
 fn may_reply<A: Family>(packet: &mut PacketScratch<A>, key: &PublishedKey) -> bool {
     if PUBLISHED
         .read(key)
-        .is_some_and(|port| port.flags & published::HOST == 0)
+        .is_some_and(|port| !port.flags.contains(PublishedFlags::HOST))
     {
         return true;
     }

@@ -3,7 +3,7 @@
 //! mesh takes over the port, existing TCP connections keep going through the firewall.
 
 use aya_ebpf::bindings::BPF_ANY;
-use skep_ebpf_common::published::{PASSED, WAS_PASSED};
+use skep_ebpf_common::PublishedFlags;
 use skep_ebpf_programs::headers::{Headers, TCP};
 
 use crate::family::Family;
@@ -14,14 +14,14 @@ use crate::scratch::PortScratch;
 #[inline(always)]
 pub fn is_passed<A: Family>(port: &PortScratch, headers: &Headers<A>) -> bool {
     let flags = port.published.flags;
-    if flags & (PASSED | WAS_PASSED) == 0 {
+    if !flags.intersects(PublishedFlags::PASSED | PublishedFlags::WAS_PASSED) {
         return false;
     }
     if headers.protocol != TCP {
-        return flags & PASSED != 0;
+        return flags.contains(PublishedFlags::PASSED);
     }
     let is_known = FORWARDED_FLOWS.get_ptr(port.hash).is_some();
-    if flags & PASSED != 0 {
+    if flags.contains(PublishedFlags::PASSED) {
         if !is_known {
             // The LRU map evicts its oldest entry, so this cannot fail.
             FORWARDED_FLOWS

@@ -20,7 +20,7 @@ use aya_ebpf::helpers::{
 use aya_ebpf::macros::cgroup_sock_addr;
 use aya_ebpf::programs::SockAddrContext;
 use skep_ebpf_common::flow_state::TCP;
-use skep_ebpf_common::{Address, GUARD_MARK, LocalAddressValue, PublishedKey, published};
+use skep_ebpf_common::{Address, GUARD_MARK, LocalAddressValue, PublishedKey};
 use skep_ebpf_programs::headers::UDP;
 use skep_ebpf_programs::host_socket_rules::{self, Node};
 
@@ -148,9 +148,7 @@ impl Node for Socket<'_> {
             protocol,
             port_be,
         };
-        PUBLISHED
-            .read(key)
-            .is_some_and(|port| port.flags & (published::HOST | published::PASSED) == 0)
+        PUBLISHED.read(key).is_some_and(|port| !port.is_left_to_host())
     }
 
     #[inline(always)]

@@ -14,8 +14,8 @@
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
-    Address, CLIENT_SLOTS, ClaimKey, ClaimValue, DropReason, EndpointKey, PublishedKey, REPLY_ONLY_MARK,
-    SOURCE_PORT_MARK, SourcePortKey, UDP_PEER_LIFETIME_S, published,
+    Address, CLIENT_SLOTS, ClaimKey, ClaimValue, DropReason, EndpointKey, PublishedFlags, PublishedKey,
+    REPLY_ONLY_MARK, SOURCE_PORT_MARK, SourcePortKey, UDP_PEER_LIFETIME_S,
 };
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, UDP};
 use skep_ebpf_programs::verdict::Verdict;
@@ -91,7 +91,7 @@ fn is_free<A: Family>(key: &ClaimKey, scratch: &Scratch<A>) -> bool {
     let Some(port) = PUBLISHED.read(port_key) else {
         return false;
     };
-    if port.flags & (published::HOST | published::PASSED) != 0 {
+    if port.is_left_to_host() {
         return false;
     }
     // If the port has no other task, a recent client's flow has ended with the sender's predecessor.
@@ -164,7 +164,7 @@ fn deliver_or_record<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verd
 /// Whether the host's rules apply to the port's packets.
 #[inline(always)]
 fn is_filtered(port: &PortScratch) -> bool {
-    port.published.flags & published::DOCKER_USER != 0
+    port.published.flags.contains(PublishedFlags::DOCKER_USER)
 }
 
 /// Looks up a claim. A claim ends when it is idle, or when its task or port is removed.

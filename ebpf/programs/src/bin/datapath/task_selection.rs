@@ -3,7 +3,7 @@
 use core::ops::ControlFlow::{Break, Continue};
 
 use skep_ebpf_common::rendezvous_hash::Candidate;
-use skep_ebpf_common::{RouteValue, Row, published};
+use skep_ebpf_common::{PublishedFlags, RouteValue, Row};
 use skep_ebpf_programs::headers::TCP;
 use skep_ebpf_programs::mesh::flow_search::{self, History};
 use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
@@ -112,7 +112,8 @@ impl<A: Family> Node for Scratch<A> {
 impl<A: Family> History for Scratch<A> {
     #[inline(always)]
     fn has_affinity_changed(&self) -> bool {
-        self.port.published.flags & published::AFFINITY_CHANGED != 0
+        let flags = self.port.published.flags;
+        flags.contains(PublishedFlags::AFFINITY_CHANGED)
     }
 
     #[inline(always)]

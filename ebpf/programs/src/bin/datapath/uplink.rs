@@ -5,7 +5,7 @@
 use aya_ebpf::bindings::BPF_EXIST;
 use skep_ebpf_common::{
     ADDRESS_LIFETIME_NS, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason, FLOW_FLOATING_IP, ORIGIN_UPLINK,
-    OWN_DEDICATED, OWN_FLOATING_IP, UNFILTERED_MARK, published,
+    OWN_DEDICATED, OWN_FLOATING_IP, PublishedFlags, UNFILTERED_MARK,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, Headers, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -89,7 +89,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if is_published {
         scratch.history.select(FROM_OUTSIDE, scratch.network.vni);
     }
-    if is_published && scratch.port.published.flags & published::DENY_LIST != 0 {
+    if is_published && scratch.port.published.flags.contains(PublishedFlags::DENY_LIST) {
         let verdict = deny_list::check(&scratch.packet.headers);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -113,7 +113,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
     }
     if !is_published
-        || scratch.port.published.flags & published::HOST != 0
+        || scratch.port.published.flags.contains(PublishedFlags::HOST)
         || (floating_ip == 0 && migration_passthrough::is_passed(&scratch.port, &scratch.packet.headers))
         || ipsec::is_decrypted(skb, &scratch.packet.headers) != 0
     {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skep_ebpf_loader::{EndpointEntry, LocalEndpoint, Protocol, ServiceEntry, published};
+use skep_ebpf_loader::{EndpointEntry, LocalEndpoint, Protocol, PublishedFlags, ServiceEntry};
 use skep_model::{
     EndpointAssignment, IngressMode, IpamConfig, MetricsAssignment, NetworkAssignment, PeerAssignment,
     PortConfig, Protocol as ModelProtocol, PublishedServiceAssignment, PublishedTask as ModelTask, RowsSpec,
@@ -543,7 +543,7 @@ fn the_ports_of_a_service_share_their_lists() {
     for ports in [&tables.published, &tables.published_v6] {
         assert!(Arc::ptr_eq(&ports[0].tasks, &ports[1].tasks));
         assert!(Arc::ptr_eq(&ports[0].allowed, &ports[1].allowed));
-        assert_eq!(ports[1].flags, published::BY_CLIENT);
+        assert_eq!(ports[1].flags, PublishedFlags::BY_CLIENT);
     }
 }
 

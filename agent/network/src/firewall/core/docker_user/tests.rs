@@ -7,6 +7,7 @@ use skep_ebpf_loader::{Protocol, backend_rows};
 use super::*;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 18, 0, 2);
+const NONE: PublishedFlags = PublishedFlags::empty();
 
 fn has_rules(text: &str) -> bool {
     super::has_rules(&ListedChain::parse(text).rules)
@@ -16,7 +17,7 @@ fn plan_accept(text: &str, has_chain: bool, address: Option<Ipv4Addr>) -> Accept
     super::plan_accept(&ListedChain::parse(text), has_chain, address)
 }
 
-fn entry(published_port: u16, flags: u32, allowed: &[&str]) -> PublishedEntry {
+fn entry(published_port: u16, flags: PublishedFlags, allowed: &[&str]) -> PublishedEntry {
     PublishedEntry {
         protocol: Protocol::Tcp,
         published_port,
@@ -34,9 +35,9 @@ fn entry(published_port: u16, flags: u32, allowed: &[&str]) -> PublishedEntry {
 
 fn restricted(has_ipv4_rules: bool, has_ipv6_rules: bool) -> (Tables, Vec<Problem>) {
     let entries = vec![
-        entry(80, 0, &[]),
-        entry(81, 0, &["fd00::/8"]),
-        entry(82, published::HOST, &[]),
+        entry(80, NONE, &[]),
+        entry(81, NONE, &["fd00::/8"]),
+        entry(82, PublishedFlags::HOST, &[]),
     ];
     let mut tables = Tables {
         published: entries.clone(),
@@ -52,7 +53,7 @@ fn restricted(has_ipv4_rules: bool, has_ipv6_rules: bool) -> (Tables, Vec<Proble
     (tables, problems)
 }
 
-fn flags(entries: &[PublishedEntry]) -> Vec<u32> {
+fn flags(entries: &[PublishedEntry]) -> Vec<PublishedFlags> {
     entries.iter().map(|entry| entry.flags).collect()
 }
 
@@ -71,9 +72,13 @@ fn ipv4_rules_apply_to_the_ports_of_the_mesh() {
     let (tables, problems) = restricted(true, false);
     assert_eq!(
         flags(&tables.published),
-        [published::DOCKER_USER, published::DOCKER_USER, published::HOST]
+        [
+            PublishedFlags::DOCKER_USER,
+            PublishedFlags::DOCKER_USER,
+            PublishedFlags::HOST
+        ]
     );
-    assert_eq!(flags(&tables.published_v6), [0, 0, published::HOST]);
+    assert_eq!(flags(&tables.published_v6), [NONE, NONE, PublishedFlags::HOST]);
     assert!(problems.is_empty(), "{problems:?}");
 }
 
@@ -96,9 +101,9 @@ fn ipv6_rules_close_the_ports_without_an_allow_list() {
     let (tables, problems) = restricted(false, true);
     assert_eq!(
         flags(&tables.published_v6),
-        [published::DOCKER_USER, 0, published::HOST]
+        [PublishedFlags::DOCKER_USER, NONE, PublishedFlags::HOST]
     );
-    assert_eq!(flags(&tables.published), [0, 0, published::HOST]);
+    assert_eq!(flags(&tables.published), [NONE, NONE, PublishedFlags::HOST]);
     assert_eq!(problems.len(), 1);
     assert!(
         problems[0].text.starts_with("port 80/tcp refuses"),
