@@ -12,7 +12,7 @@ const UDP: u8 = 17;
 const DEFAULT_SUBJECT: u64 = 1;
 
 /// A bit of `InterfaceValue::policy` and `SourceValue::policy`: the endpoint has the flag
-/// [`crate::ENDPOINT_POLICY`].
+/// [`crate::EndpointFlags::POLICY`].
 pub const POLICY_OVERLAY: u32 = 1;
 /// The endpoint has egress rules.
 pub const POLICY_EGRESS: u32 = 2;

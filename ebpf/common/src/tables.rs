@@ -176,23 +176,31 @@ pub struct EndpointKey {
 pub const ENDPOINT_CONTAINER: u32 = 1;
 /// `EndpointValue::kind`: a service's virtual address.
 pub const ENDPOINT_VIP: u32 = 2;
-/// `EndpointValue::flags`: the endpoint is a backend of its VIP, and accepts new flows.
-pub const ENDPOINT_SERVING: u32 = 1;
-/// `EndpointValue::flags`: the endpoint's network has the flag [`NETWORK_ENCRYPTED`].
-pub const ENDPOINT_ENCRYPTED: u32 = 2;
-/// `EndpointValue::flags`: network policy applies to the endpoint, so its traffic is checked and tracked.
-pub const ENDPOINT_POLICY: u32 = 4;
-/// `EndpointValue::flags`: the endpoint's container is on this node and lacks `NET_ADMIN`. It cannot forward
-/// a packet that is addressed to it.
-pub const ENDPOINT_LEAF: u32 = 8;
-/// `EndpointValue::flags`: the endpoint's network has the flag [`NETWORK_INGRESS`].
-pub const ENDPOINT_INGRESS: u32 = 16;
+
+bitflags::bitflags! {
+    /// The properties of an endpoint.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct EndpointFlags: u32 {
+        /// The endpoint is a backend of its VIP, and accepts new flows.
+        const SERVING = 1;
+        /// The endpoint's network has the flag [`NETWORK_ENCRYPTED`].
+        const ENCRYPTED = 2;
+        /// Network policy applies to the endpoint, so its traffic is checked and tracked.
+        const POLICY = 4;
+        /// The endpoint's container is on this node and lacks `NET_ADMIN`. It cannot forward a packet that is
+        /// addressed to it.
+        const LEAF = 8;
+        /// The endpoint's network has the flag [`NETWORK_INGRESS`].
+        const INGRESS = 16;
+    }
+}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct EndpointValue {
     pub kind: u32,
-    pub flags: u32,
+    pub flags: EndpointFlags,
     pub node: u32,
     /// The ifindex of the host side of the endpoint's veth, or 0 if the endpoint is on another node.
     pub ifindex: u32,

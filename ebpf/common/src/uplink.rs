@@ -54,7 +54,7 @@ pub struct OuterHeader {
 /// `OuterHeader::flags`: the packet may still have its tunnel offload flags, so only the VXLAN device can
 /// prepare it for a refusal or for another node.
 pub const OUTER_SAVED: u32 = 1;
-/// `OuterHeader::flags`: the same applies to a task without [`crate::ENDPOINT_LEAF`].
+/// `OuterHeader::flags`: the same applies to a task without [`crate::EndpointFlags::LEAF`].
 pub const OUTER_LEAF_ONLY: u32 = 2;
 /// `OuterHeader::tunnel_gso`: decapsulation clears the tunnel offload flags of a GSO packet.
 pub const TUNNEL_GSO_CLEARED: u32 = 1;

@@ -7,12 +7,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
-    Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_INGRESS,
-    ENDPOINT_LEAF, ENDPOINT_SERVING, ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue,
-    InterfaceValue, KEY_V6, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS,
-    NetworkValue, NodeValue, OWN_DEDICATED, OWN_FLOATING_IP, OWN_MULTIHOMED, OwnAddressValue, Ports,
-    PublishedKey, Receivers, RouterValue, RuleKey, SourceKey, SourcePortKey, SourceValue, UNREACHABLE_NODE,
-    UplinkValue, Workload, with_maps,
+    Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_VIP, EndpointFlags, EndpointKey,
+    EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NETWORK_ENCRYPTED, NETWORK_INGRESS,
+    NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OWN_DEDICATED, OWN_FLOATING_IP,
+    OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, Receivers, RouterValue, RuleKey, SourceKey,
+    SourcePortKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
 };
 
 use crate::core::multicast;
@@ -225,8 +224,11 @@ fn add_endpoints(
         let mac_tail = mac_tail.copied().unwrap_or_default();
         let value = EndpointValue {
             kind: ENDPOINT_CONTAINER,
-            flags: flag_if(current_vip.is_some(), ENDPOINT_SERVING)
-                | flag_if(entry.local.is_some_and(|local| local.is_leaf), ENDPOINT_LEAF)
+            flags: flag_if(current_vip.is_some(), EndpointFlags::SERVING)
+                | flag_if(
+                    entry.local.is_some_and(|local| local.is_leaf),
+                    EndpointFlags::LEAF,
+                )
                 | network_flags(contents, entry.vni, entry.address),
             node: entry.node,
             ifindex: entry.local.map_or(0, |local| local.ifindex),
@@ -279,7 +281,7 @@ fn add_services(contents: &mut Contents, services: &[&ServiceEntry]) {
             .map(|backend| endpoint_key(service.vni, *backend))
             .filter_map(|backend| Some((backend.address, *contents.endpoints.get(&backend)?)))
             .collect();
-        // The remote backends stay `ENDPOINT_SERVING`, so their open flows do not move.
+        // The remote backends stay `EndpointFlags::SERVING`, so their open flows do not move.
         if service.prefers_local && backends.values().any(|backend| backend.ifindex != 0) {
             backends.retain(|_, backend| backend.ifindex != 0);
         }
@@ -318,16 +320,16 @@ const UNKNOWN_NETWORK: NetworkValue = NetworkValue {
     flags: NETWORK_INTERNAL | NETWORK_ENCRYPTED,
 };
 
-/// Returns the `ENDPOINT_` flags that follow from the endpoint's network. An unknown network counts as
-/// encrypted, so that plaintext is rejected by default.
-fn network_flags(contents: &Contents, vni: u32, address: IpAddr) -> u32 {
+/// Returns the flags that follow from the endpoint's network. An unknown network counts as encrypted, so that
+/// plaintext is rejected by default.
+fn network_flags(contents: &Contents, vni: u32, address: IpAddr) -> EndpointFlags {
     let network = contents.networks.get(&(vni | key_bit(address)));
     let flags = network.unwrap_or(&UNKNOWN_NETWORK).flags;
-    flag_if(flags & NETWORK_ENCRYPTED != 0, ENDPOINT_ENCRYPTED)
-        | flag_if(flags & NETWORK_INGRESS != 0, ENDPOINT_INGRESS)
+    flag_if(flags & NETWORK_ENCRYPTED != 0, EndpointFlags::ENCRYPTED)
+        | flag_if(flags & NETWORK_INGRESS != 0, EndpointFlags::INGRESS)
 }
 
-/// Returns `flag` if `condition` holds, and 0 otherwise.
+/// Returns `flag` if `condition` holds, and no flag otherwise.
 pub fn flag_if<T: Default>(condition: bool, flag: T) -> T {
     if condition { flag } else { T::default() }
 }

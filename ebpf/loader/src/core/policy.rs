@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
-    Address, ENDPOINT_POLICY, EgressKey, EndpointKey, EndpointValue, HOST_MODE_PORT, MAX_PORT_RANGES,
+    Address, EgressKey, EndpointFlags, EndpointKey, EndpointValue, HOST_MODE_PORT, MAX_PORT_RANGES,
     POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED,
     POLICY_PROTECTED_AUDIT, PortRange, Ports, PublishedKey, RuleKey, Workload, WorkloadFlags,
 };
@@ -116,7 +116,7 @@ fn late_flags(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> Wo
     let local = actual.endpoints.get(key).filter(|endpoint| endpoint.ifindex != 0);
     match local.filter(|_| is_same_endpoint(contents, actual, key)) {
         None => WorkloadFlags::empty(),
-        Some(endpoint) if endpoint.flags & ENDPOINT_POLICY == 0 => LATE,
+        Some(endpoint) if !endpoint.flags.contains(EndpointFlags::POLICY) => LATE,
         Some(_) => actual.workloads.get(key).copied().unwrap_or_default().flags & LATE,
     }
 }
@@ -152,7 +152,7 @@ fn set_flags(contents: &mut Contents) {
         if workload.has(WorkloadFlags::ANY_POLICY)
             && let Some(endpoint) = contents.endpoints.get_mut(key)
         {
-            endpoint.flags |= ENDPOINT_POLICY;
+            endpoint.flags |= EndpointFlags::POLICY;
         }
     }
 }

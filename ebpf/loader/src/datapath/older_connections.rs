@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use skep_ebpf_common::{ENDPOINT_LEAF, ENDPOINT_POLICY, EndpointKey, WorkloadFlags};
+use skep_ebpf_common::{EndpointFlags, EndpointKey, WorkloadFlags};
 
 use super::{Datapath, DatapathError, FlowTables};
 use crate::core::link_local::link_local_address;
@@ -16,7 +16,7 @@ impl Datapath {
     pub fn has_untracked_connections(&self, vni: u32, ip: IpAddr) -> bool {
         let key = endpoint_key(vni, ip);
         let workload = self.maps.contents.workloads.actual.get(&key);
-        self.has_flag(&key, ENDPOINT_POLICY)
+        self.has_flag(&key, EndpointFlags::POLICY)
             && workload.is_some_and(|workload| workload.has(WorkloadFlags::UNTRACKED_TCP))
     }
 
@@ -59,7 +59,7 @@ impl Datapath {
             }
         }
         for key in own.iter().map(|ip| endpoint_key(vni, *ip)) {
-            if self.has_flag(&key, ENDPOINT_LEAF)
+            if self.has_flag(&key, EndpointFlags::LEAF)
                 && let Some(mut workload) = self.maps.contents.workloads.actual.get(&key).copied()
             {
                 workload.flags.remove(WorkloadFlags::UNTRACKED_TCP);
@@ -88,8 +88,8 @@ impl Datapath {
         Ok(connection)
     }
 
-    fn has_flag(&self, key: &EndpointKey, flag: u32) -> bool {
+    fn has_flag(&self, key: &EndpointKey, flag: EndpointFlags) -> bool {
         let endpoint = self.maps.contents.endpoints.actual.get(key);
-        endpoint.is_some_and(|endpoint| endpoint.flags & flag != 0)
+        endpoint.is_some_and(|endpoint| endpoint.flags.contains(flag))
     }
 }

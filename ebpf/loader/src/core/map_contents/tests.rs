@@ -62,7 +62,8 @@ fn a_withdrawn_task_keeps_its_vip_while_it_drains() {
     assert_eq!(before.endpoints[&endpoint_key(4097, ip(2))].backends, 2);
     let after = build_contents(&tables(vec![ip(4)]), &before.endpoints);
     let endpoint = after.endpoints[&endpoint_key(4097, ip(3))];
-    assert_eq!((endpoint.vip, endpoint.flags), (address(ip(2)), ENDPOINT_LEAF));
+    assert_eq!(endpoint.vip, address(ip(2)));
+    assert_eq!(endpoint.flags, EndpointFlags::LEAF);
     assert_eq!(after.sources.values().next().map(|s| s.vip), Some(address(ip(2))));
     assert_eq!(after.interfaces[&7].vip, address(ip(2)));
     let mut gone = tables(vec![]);
@@ -93,7 +94,8 @@ fn a_remote_backend_keeps_its_flows_while_a_local_one_is_preferred() {
         .collect();
     assert_eq!(chosen, [address(ip(3))]);
     let remote = contents.endpoints[&endpoint_key(4097, ip(4))];
-    assert_eq!((remote.vip, remote.flags), (address(ip(2)), ENDPOINT_SERVING));
+    assert_eq!(remote.vip, address(ip(2)));
+    assert_eq!(remote.flags, EndpointFlags::SERVING);
 }
 
 #[test]
@@ -129,7 +131,7 @@ fn each_family_has_its_records_and_one_mac_address() {
         );
         let endpoint = contents.endpoints[&endpoint_key(4097, ip)];
         assert_eq!(endpoint.mac_tail, tail);
-        assert!(endpoint.flags & ENDPOINT_ENCRYPTED != 0);
+        assert!(endpoint.flags.contains(EndpointFlags::ENCRYPTED));
     }
 }
 
@@ -172,5 +174,6 @@ fn unknown_network_allows_no_sends_and_no_cleartext() {
     unknown.networks.clear();
     let contents = build_contents(&unknown, &BTreeMap::new());
     assert_eq!(contents.interfaces[&7].network_config, UNKNOWN_NETWORK);
-    assert!(contents.endpoints[&endpoint_key(4097, ip(3))].flags & ENDPOINT_ENCRYPTED != 0);
+    let endpoint = contents.endpoints[&endpoint_key(4097, ip(3))];
+    assert!(endpoint.flags.contains(EndpointFlags::ENCRYPTED));
 }

@@ -4,7 +4,7 @@
 //! containers. `multicast.rs` handles broadcast and multicast.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_POLICY, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
+    Address, DropReason, ENDPOINT_VIP, EndpointFlags, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
     NETWORK_SUBNETS, NetworkValue, OWN_FLOATING_IP, POLICY_OVERLAY, Setting, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, Headers, TCP, UDP};
@@ -297,7 +297,7 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let ifindex = endpoint.ifindex;
     let node = endpoint.node;
     let mac = destination_be.mac(endpoint.mac_tail);
-    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.sender.policy & POLICY_OVERLAY != 0 {
+    if endpoint.flags.contains(EndpointFlags::POLICY) || scratch.sender.policy & POLICY_OVERLAY != 0 {
         let verdict = policy::between(scratch, LocalEnds::from_sender_to(ifindex), false);
         if verdict != Verdict::UNDECIDED {
             return verdict;

@@ -15,7 +15,7 @@
 use aya_ebpf::helpers::{bpf_get_hash_recalc, bpf_ktime_get_coarse_ns};
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{
-    Address, BULK_SLOTS, DropReason, ENDPOINT_LEAF, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED,
+    Address, BULK_SLOTS, DropReason, EndpointFlags, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED,
     OVERLAY, OuterHeader, Setting, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
 };
 use skep_ebpf_programs::checksum::finish;
@@ -184,11 +184,11 @@ fn clears_tunnel_gso() -> bool {
         .is_some_and(|buffer| buffer.tunnel_gso == TUNNEL_GSO_CLEARED)
 }
 
-/// Whether the endpoint has [`ENDPOINT_LEAF`]. This is a separate function to save stack.
+/// Whether the endpoint has [`EndpointFlags::LEAF`]. This is a separate function to save stack.
 #[inline(never)]
 fn is_leaf(vni: u32, address_be: u32) -> bool {
     let endpoint = ENDPOINTS.read(endpoint_key(vni, address_be));
-    endpoint.is_some_and(|endpoint| endpoint.flags & ENDPOINT_LEAF != 0)
+    endpoint.is_some_and(|endpoint| endpoint.flags.contains(EndpointFlags::LEAF))
 }
 
 /// This node's outer address, or 0 while the fast path is off.

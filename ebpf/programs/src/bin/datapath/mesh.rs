@@ -4,7 +4,7 @@
 
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_LEAF, FLOW_DSR, FLOW_FLOATING_IP, FLOW_MESH, FlowValue, GATEWAY_MAC,
+    Address, DropReason, EndpointFlags, FLOW_DSR, FLOW_FLOATING_IP, FLOW_MESH, FlowValue, GATEWAY_MAC,
     HOLDER_TTL_S, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader,
     ORIGIN_HOST, ORIGIN_UPLINK, OUTER_LEAF_ONLY, OWN_MULTIHOMED, PublishedFlags, PublishedKey,
     PublishedValue,
@@ -190,7 +190,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     // Small packets take the device too, so that they do not overtake large ones.
     if A::KEY_BIT == 0
-        && endpoint.flags & ENDPOINT_LEAF == 0
+        && !endpoint.flags.contains(EndpointFlags::LEAF)
         && scratch.reply.return_path == ReturnPath::Mesh
         && scratch.mesh.outer_flags & OUTER_LEAF_ONLY != 0
     {

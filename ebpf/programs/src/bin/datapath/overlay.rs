@@ -6,10 +6,9 @@
 use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_ENCRYPTED, ENDPOINT_INGRESS, ENDPOINT_POLICY, ETHERTYPE_ROUTES,
-    ETHERTYPE_TEST, FLOW_FLOATING_IP, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_REPLY,
-    MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED,
-    is_tunnel_address,
+    Address, DropReason, ETHERTYPE_ROUTES, ETHERTYPE_TEST, EndpointFlags, FLOW_FLOATING_IP, MESH_DEDICATED,
+    MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED,
+    ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED, is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -142,10 +141,10 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
     let Some(destination) = ENDPOINTS.read(endpoint_key(scratch.network.vni, destination_be)) else {
         return Verdict::drop(unknown_endpoint_reason(&scratch.network));
     };
-    if (destination.flags & ENDPOINT_ENCRYPTED != 0) != (scratch.network.encrypted != 0) {
+    if destination.flags.contains(EndpointFlags::ENCRYPTED) != (scratch.network.encrypted != 0) {
         return Verdict::drop(DropReason::EncryptionMismatch);
     }
-    if destination.flags & ENDPOINT_INGRESS != 0 {
+    if destination.flags.contains(EndpointFlags::INGRESS) {
         return Verdict::drop(DropReason::IngressNetwork);
     }
     let ifindex = destination.ifindex;
@@ -158,7 +157,7 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
         return Verdict::drop(DropReason::PeerSpoofed);
     };
     scratch.sender.vip_be = A::of(&source.vip);
-    let has_policy = (source.flags | destination.flags) & ENDPOINT_POLICY != 0;
+    let has_policy = (source.flags | destination.flags).contains(EndpointFlags::POLICY);
     if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }

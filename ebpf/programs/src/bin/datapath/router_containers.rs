@@ -5,8 +5,7 @@
 //! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_INGRESS, ENDPOINT_POLICY,
-    EndpointValue, GATEWAY_MAC, POLICY_OVERLAY,
+    Address, DropReason, ENDPOINT_CONTAINER, EndpointFlags, EndpointValue, GATEWAY_MAC, POLICY_OVERLAY,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -73,7 +72,7 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Verdict) 
     if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
-    if hop.flags & ENDPOINT_POLICY != 0 || interface.policy & POLICY_OVERLAY != 0 {
+    if hop.flags.contains(EndpointFlags::POLICY) || interface.policy & POLICY_OVERLAY != 0 {
         scratch.network.vni = interface.network;
         let verdict = check_policy(scratch, sender_be, hop_be, LocalEnds::from_sender_to(hop.ifindex));
         if verdict != Verdict::UNDECIDED {
@@ -84,7 +83,7 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Verdict) 
         return to_local(skb, hop_be.mac(0), hop.ifindex);
     }
     scratch.network.mtu = interface.network_config.mtu;
-    scratch.network.encrypted = hop.flags & ENDPOINT_ENCRYPTED;
+    scratch.network.encrypted = (hop.flags & EndpointFlags::ENCRYPTED).bits();
     let remote = remote_of(&mut scratch.network, hop.node);
     if remote == 0 {
         return Verdict::refuse(DropReason::DeadNode);
@@ -110,14 +109,14 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
         return otherwise;
     };
     let sender = ENDPOINTS.read(endpoint_key(scratch.network.vni, sender_be));
-    let is_encrypted = hop.flags & ENDPOINT_ENCRYPTED != 0;
+    let is_encrypted = hop.flags.contains(EndpointFlags::ENCRYPTED);
     let Some(sender) = sender.filter(|sender| sender.node == peer) else {
         return otherwise;
     };
     if hop.ifindex == 0 || is_encrypted != (scratch.network.encrypted != 0) {
         return otherwise;
     }
-    if (sender.flags | hop.flags) & ENDPOINT_POLICY != 0 {
+    if (sender.flags | hop.flags).contains(EndpointFlags::POLICY) {
         let verdict = check_policy(scratch, sender_be, hop_be, LocalEnds::RECEIVER);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -164,7 +163,7 @@ fn next_hop<A: Family>(
     }
     ENDPOINTS
         .read(endpoint_key(network, hop_be))
-        .filter(|hop| hop.kind == ENDPOINT_CONTAINER && hop.flags & ENDPOINT_INGRESS == 0)
+        .filter(|hop| hop.kind == ENDPOINT_CONTAINER && !hop.flags.contains(EndpointFlags::INGRESS))
 }
 
 /// Whether the address is the endpoint's own, or in a network that the endpoint routes for.

@@ -7,8 +7,8 @@ use aya_ebpf::bindings::BPF_ANY;
 use aya_ebpf::helpers::bpf_get_prandom_u32;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    Address, BackendKey, DropReason, ENDPOINT_POLICY, ENDPOINT_SERVING, EndpointValue, FLOW_BYPASSED,
-    FLOW_VIP, FlowKey, FlowState, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, POLICY_OVERLAY,
+    Address, BackendKey, DropReason, EndpointFlags, EndpointValue, FLOW_BYPASSED, FLOW_VIP, FlowKey,
+    FlowState, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, POLICY_OVERLAY,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -206,7 +206,7 @@ fn is_serving<A: Family>(network: &NetworkScratch<A>, headers: &Headers<A>, task
     } else {
         is_gone(endpoint.node)
     };
-    endpoint.flags & ENDPOINT_SERVING != 0 && !is_node_down
+    endpoint.flags.contains(EndpointFlags::SERVING) && !is_node_down
 }
 
 /// Advances the counter of the packet's VIP, and returns it. A new counter starts at random, so that the
@@ -302,7 +302,7 @@ pub fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) ->
         end(&scratch.packet.key);
         return Verdict::refuse(DropReason::DeadNode);
     }
-    if endpoint.flags & ENDPOINT_POLICY != 0 || scratch.sender.policy & POLICY_OVERLAY != 0 {
+    if endpoint.flags.contains(EndpointFlags::POLICY) || scratch.sender.policy & POLICY_OVERLAY != 0 {
         // Replies are checked before their translation, so policy must see a substitute port here, too.
         let client_port_be = scratch.packet.headers.tuple.source_port_be;
         scratch.packet.headers.tuple.source_port_be = scratch.packet.to.source_port_be;
