@@ -31,9 +31,9 @@ macro_rules! with_maps {
                 /// entries are written before the old ones are removed.
                 RULES: HashMap<RuleKey, Ports>, 65_536, rules;
                 WORKLOADS: HashMap<EndpointKey, Workload>, 131_072, workloads;
-                /// The published ports with an allow list, and the `POLICY_` bits of the containers that must
-                /// not use them. Also the host-mode ports, with `HOST_MODE_PORT`.
-                RESTRICTED_PORTS: HashMap<PublishedKey, u32>, 65_536, restricted_ports;
+                /// The published ports with an allow list, and the flags of the containers that must not use
+                /// them. Also the host-mode ports, with `PolicyFlags::HOST_MODE_PORT`.
+                RESTRICTED_PORTS: HashMap<PublishedKey, PolicyFlags>, 65_536, restricted_ports;
                 BACKENDS: HashMap<BackendKey, BackendValue>, 262_144, backends;
                 ENDPOINTS: HashMap<EndpointKey, EndpointValue>, 262_144, endpoints;
                 SOURCES: HashMap<SourceKey, SourceValue>, 16_384, sources;

@@ -11,24 +11,30 @@ const UDP: u8 = 17;
 /// The identity of the swarm's default egress rules.
 const DEFAULT_SUBJECT: u64 = 1;
 
-/// A bit of `InterfaceValue::policy` and `SourceValue::policy`: the endpoint has the flag
-/// [`crate::EndpointFlags::POLICY`].
-pub const POLICY_OVERLAY: u32 = 1;
-/// The endpoint has egress rules.
-pub const POLICY_EGRESS: u32 = 2;
-/// The endpoint has the flag [`WorkloadFlags::CONFINED`]. In a value of `RESTRICTED_PORTS`, the same bit
-/// means that confined endpoints may not connect to that port.
-pub const POLICY_CONFINED: u32 = 4;
-/// Set on every endpoint while any published port is closed to all containers. In a value of
-/// `RESTRICTED_PORTS`, the same bit marks such a port.
-pub const POLICY_PROTECTED: u32 = 8;
-/// Like [`POLICY_CONFINED`], but violations are only reported.
-pub const POLICY_CONFINED_AUDIT: u32 = 1 << 14;
-/// Like [`POLICY_PROTECTED`], but violations are only reported.
-pub const POLICY_PROTECTED_AUDIT: u32 = 1 << 15;
-/// A bit of a value of `RESTRICTED_PORTS`: a service publishes the port in host mode, on any node. Confined
-/// endpoints may not connect to it over IPv6.
-pub const HOST_MODE_PORT: u32 = 1 << 16;
+bitflags::bitflags! {
+    /// The checks that apply to a sender's packets. Also the value of `RESTRICTED_PORTS`.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct PolicyFlags: u32 {
+        /// The endpoint has the flag [`crate::EndpointFlags::POLICY`].
+        const OVERLAY = 1;
+        /// The endpoint has egress rules.
+        const EGRESS = 2;
+        /// The endpoint has the flag [`WorkloadFlags::CONFINED`]. In a value of `RESTRICTED_PORTS`, the same
+        /// bit means that confined endpoints may not connect to that port.
+        const CONFINED = 4;
+        /// Set on every endpoint while any published port is closed to all containers. In a value of
+        /// `RESTRICTED_PORTS`, the same bit marks such a port.
+        const PROTECTED = 8;
+        /// Like [`Self::CONFINED`], but violations are only reported.
+        const CONFINED_AUDIT = 1 << 14;
+        /// Like [`Self::PROTECTED`], but violations are only reported.
+        const PROTECTED_AUDIT = 1 << 15;
+        /// Only in `RESTRICTED_PORTS`: a service publishes the port in host mode, on any node. Confined
+        /// endpoints may not connect to it over IPv6.
+        const HOST_MODE_PORT = 1 << 16;
+    }
+}
 
 /// The first port that Linux gives to clients by default (`net.ipv4.ip_local_port_range`).
 pub const FIRST_EPHEMERAL_PORT: u16 = 32_768;

@@ -2,7 +2,7 @@
 //! `published_ports.rs` for the maps of published ports.
 //! `maps.rs` declares the maps, and `ebpf/loader/src/core/map_contents.rs` computes their contents.
 
-use crate::{Address, SETTLE_TIME_S};
+use crate::{Address, PolicyFlags, SETTLE_TIME_S};
 
 /// Networks and interfaces have one entry for each address family. This bit is set in the key of the IPv6
 /// entry.
@@ -119,8 +119,8 @@ pub struct InterfaceValue {
     /// The last four bytes of the container's MAC address on this interface. See [`crate::mac_with_tail`].
     pub mac_tail: u32,
     pub ingress: Address,
-    /// The `POLICY_` bits of `address`.
-    pub policy: u32,
+    /// The flags of `address`.
+    pub policy: PolicyFlags,
 }
 
 /// The key of `SOURCES`, which lists the source addresses that each container may use.
@@ -137,8 +137,8 @@ pub struct SourceValue {
     pub network: u32,
     /// The VIP of the service that the source address belongs to. It is kept while the task drains.
     pub vip: Address,
-    /// The `POLICY_` bits of the source address.
-    pub policy: u32,
+    /// The flags of the source address.
+    pub policy: PolicyFlags,
 }
 
 /// `NetworkValue::flags`: the network has no external connectivity.
@@ -360,8 +360,8 @@ mod pod {
 
     macro_rules! pod {
         ($($name:ty),*) => { $(
-            // SAFETY: repr(C), Copy, made of integers, without padding (sizes asserted where fields differ in
-            // width).
+            // SAFETY: repr(C) or transparent, Copy, made of integers, without padding (sizes asserted where
+            // fields differ in width).
             unsafe impl aya::Pod for $name {}
         )* };
     }
@@ -370,6 +370,7 @@ mod pod {
         Address,
         Config,
         Workload,
+        PolicyFlags,
         RuleKey,
         Ports,
         EgressKey,

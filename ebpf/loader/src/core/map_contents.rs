@@ -10,8 +10,8 @@ use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_VIP, EndpointFlags, EndpointKey,
     EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NETWORK_ENCRYPTED, NETWORK_INGRESS,
     NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OWN_DEDICATED, OWN_FLOATING_IP,
-    OWN_MULTIHOMED, OwnAddressValue, Ports, PublishedKey, Receivers, RouterValue, RuleKey, SourceKey,
-    SourcePortKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
+    OWN_MULTIHOMED, OwnAddressValue, PolicyFlags, Ports, PublishedKey, Receivers, RouterValue, RuleKey,
+    SourceKey, SourcePortKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
 };
 
 use crate::core::multicast;
@@ -246,7 +246,7 @@ fn add_endpoints(
         let source = SourceValue {
             network: entry.vni,
             vip,
-            policy: 0,
+            policy: PolicyFlags::empty(),
         };
         contents.sources.insert(source_key, source);
 
@@ -263,7 +263,7 @@ fn add_endpoints(
             ingress_network,
             mac_tail,
             ingress,
-            policy: 0,
+            policy: PolicyFlags::empty(),
         };
         contents.interfaces.insert(local.ifindex | key_bit, interface);
     }

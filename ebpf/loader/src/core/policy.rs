@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
-    Address, EgressKey, EndpointFlags, EndpointKey, EndpointValue, HOST_MODE_PORT, MAX_PORT_RANGES,
-    POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS, POLICY_OVERLAY, POLICY_PROTECTED,
-    POLICY_PROTECTED_AUDIT, PortRange, Ports, PublishedKey, RuleKey, Workload, WorkloadFlags,
+    Address, EgressKey, EndpointFlags, EndpointKey, EndpointValue, MAX_PORT_RANGES, PolicyFlags, PortRange,
+    Ports, PublishedKey, RuleKey, Workload, WorkloadFlags,
 };
 
 use crate::core::map_contents::{Contents, address, endpoint_key, flag_if};
@@ -45,9 +44,10 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
             protocol: port.protocol.number().into(),
             port_be: port.port.to_be(),
         };
-        let protected = flag_if(port.is_protected, POLICY_PROTECTED);
-        let audited = POLICY_CONFINED_AUDIT | flag_if(port.audits_protection, POLICY_PROTECTED_AUDIT);
-        *contents.restricted_ports.entry(key).or_default() |= POLICY_CONFINED | protected | audited;
+        let protected = flag_if(port.is_protected, PolicyFlags::PROTECTED);
+        let audited =
+            PolicyFlags::CONFINED_AUDIT | flag_if(port.audits_protection, PolicyFlags::PROTECTED_AUDIT);
+        *contents.restricted_ports.entry(key).or_default() |= PolicyFlags::CONFINED | protected | audited;
     }
     for (protocol, port) in &policy.host_ports {
         let key = PublishedKey {
@@ -55,7 +55,7 @@ pub fn add(contents: &mut Contents, policy: &Policy, actual: &Actual<'_>) -> Egr
             protocol: protocol.number().into(),
             port_be: port.to_be(),
         };
-        *contents.restricted_ports.entry(key).or_default() |= HOST_MODE_PORT;
+        *contents.restricted_ports.entry(key).or_default() |= PolicyFlags::HOST_MODE_PORT;
     }
     set_flags(contents);
     let mut networks = egress_networks(policy);
@@ -125,15 +125,15 @@ fn late_flags(contents: &Contents, actual: &Actual<'_>, key: &EndpointKey) -> Wo
 fn set_flags(contents: &mut Contents) {
     let ports = contents.restricted_ports.values();
     let protected =
-        ports.fold(0_u32, |all, closed_to| all | closed_to) & (POLICY_PROTECTED | POLICY_PROTECTED_AUDIT);
+        PolicyFlags::from_iter(ports.copied()) & (PolicyFlags::PROTECTED | PolicyFlags::PROTECTED_AUDIT);
     let workloads = &contents.workloads;
     let sender_flags = |network: u32, address: Address| {
         let workload = workloads.get(&EndpointKey { network, address });
         let has = |flags| workload.is_some_and(|workload| workload.has(flags));
-        flag_if(has(WorkloadFlags::ANY_POLICY), POLICY_OVERLAY)
-            | flag_if(has(WorkloadFlags::EGRESS_RULES), POLICY_EGRESS)
-            | flag_if(has(WorkloadFlags::CONFINED), POLICY_CONFINED)
-            | flag_if(has(WorkloadFlags::CONFINED_AUDIT), POLICY_CONFINED_AUDIT)
+        flag_if(has(WorkloadFlags::ANY_POLICY), PolicyFlags::OVERLAY)
+            | flag_if(has(WorkloadFlags::EGRESS_RULES), PolicyFlags::EGRESS)
+            | flag_if(has(WorkloadFlags::CONFINED), PolicyFlags::CONFINED)
+            | flag_if(has(WorkloadFlags::CONFINED_AUDIT), PolicyFlags::CONFINED_AUDIT)
             | protected
     };
     for interface in contents.interfaces.values_mut() {
@@ -145,7 +145,7 @@ fn set_flags(contents: &mut Contents) {
     for alias in contents.host_aliases.values_mut() {
         let interface = contents.interfaces.get(&alias.ifindex);
         alias.has_egress_rules = interface
-            .is_some_and(|interface| interface.policy & POLICY_EGRESS != 0)
+            .is_some_and(|interface| interface.policy.contains(PolicyFlags::EGRESS))
             .into();
     }
     for (key, workload) in workloads {

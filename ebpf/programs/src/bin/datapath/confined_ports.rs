@@ -5,7 +5,7 @@
 //! - The firewall redirects the connection to this node's published port. At an address that only a worker
 //!   has reported, the worker could then divert the traffic for any outside server.
 
-use skep_ebpf_common::{DropReason, HOST_MODE_PORT, POLICY_CONFINED, PublishedKey};
+use skep_ebpf_common::{DropReason, PolicyFlags, PublishedKey};
 use skep_ebpf_programs::policy_decision::Decision;
 
 use crate::family::Family;
@@ -21,7 +21,7 @@ global! {
 
 #[inline(always)]
 fn port_decision<A: Family>(scratch: &mut Scratch<A>) -> Decision {
-    let is_audited = scratch.sender.policy & POLICY_CONFINED == 0;
+    let is_audited = !scratch.sender.policy.contains(PolicyFlags::CONFINED);
     let headers = &scratch.packet.headers;
     let mut key = PublishedKey {
         address: headers.destination_be.address(),
@@ -38,7 +38,7 @@ fn port_decision<A: Family>(scratch: &mut Scratch<A>) -> Decision {
         let is_published = PUBLISHED.read(key).is_some()
             || RESTRICTED_PORTS
                 .read(key)
-                .is_some_and(|bits| *bits & HOST_MODE_PORT != 0);
+                .is_some_and(|flags| flags.contains(PolicyFlags::HOST_MODE_PORT));
         return match is_published {
             true => Decision::violation(DropReason::ConfinedIpv6, is_audited),
             false => Decision::ALLOW,

@@ -5,7 +5,7 @@
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_VIP, EndpointFlags, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
-    NETWORK_SUBNETS, NetworkValue, OWN_FLOATING_IP, POLICY_OVERLAY, Setting, SourceKey,
+    NETWORK_SUBNETS, NetworkValue, OWN_FLOATING_IP, PolicyFlags, Setting, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, Headers, TCP, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -129,7 +129,7 @@ fn to_resolver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         return Verdict::refuse(DropReason::NotForResolver);
     }
     // Egress rules are not checked for DNS queries, because the DNS server applies them to each name.
-    if !is_dns && scratch.sender.policy != 0 {
+    if !is_dns && !scratch.sender.policy.is_empty() {
         let verdict = policy_leaving::leaving(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -240,7 +240,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     {
         return Verdict::refuse(DropReason::NoIpv6Route);
     }
-    if scratch.sender.policy != 0 {
+    if !scratch.sender.policy.is_empty() {
         let verdict = policy_leaving::leaving(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -297,7 +297,8 @@ fn to_neighbour<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let ifindex = endpoint.ifindex;
     let node = endpoint.node;
     let mac = destination_be.mac(endpoint.mac_tail);
-    if endpoint.flags.contains(EndpointFlags::POLICY) || scratch.sender.policy & POLICY_OVERLAY != 0 {
+    if endpoint.flags.contains(EndpointFlags::POLICY) || scratch.sender.policy.contains(PolicyFlags::OVERLAY)
+    {
         let verdict = policy::between(scratch, LocalEnds::from_sender_to(ifindex), false);
         if verdict != Verdict::UNDECIDED {
             return verdict;

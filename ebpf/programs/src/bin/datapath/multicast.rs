@@ -7,7 +7,7 @@
 use core::ops::ControlFlow::Continue;
 
 use aya_ebpf::helpers::bpf_clone_redirect;
-use skep_ebpf_common::{DropReason, MAX_RECEIVERS, MULTICAST_BUCKETS, POLICY_OVERLAY};
+use skep_ebpf_common::{DropReason, MAX_RECEIVERS, MULTICAST_BUCKETS, PolicyFlags};
 use skep_ebpf_programs::multicast::unsupported_reason;
 use skep_ebpf_programs::verdict::Verdict;
 
@@ -68,7 +68,7 @@ fn deliver_to_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict
     }
     // Record only a query that has a receiver, so that refused queries evict no others. No reply can come
     // earlier, because the copies wait in this CPU's backlog until the program ends.
-    if scratch.sender.policy & POLICY_OVERLAY != 0 && !multicast_replies::record_query(scratch) {
+    if scratch.sender.policy.contains(PolicyFlags::OVERLAY) && !multicast_replies::record_query(scratch) {
         return Verdict::drop(DropReason::FlowTableFull);
     }
     // `into_peer` would mark the packet as unicast, and the receiver might then answer it with an error.
@@ -121,7 +121,7 @@ fn offer_to<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, ifindex: u32) ->
     if receiver.container == scratch.sender.container || receiver.network != scratch.network.vni {
         return 0;
     }
-    if (receiver.policy | scratch.sender.policy) & POLICY_OVERLAY != 0 {
+    if (receiver.policy | scratch.sender.policy).contains(PolicyFlags::OVERLAY) {
         scratch.policy.path.destination_be = A::of(&receiver.address);
         scratch.policy.path.receiver_be = A::of(&receiver.address);
         let verdict = policy::check_copy(scratch);

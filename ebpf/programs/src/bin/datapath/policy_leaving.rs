@@ -2,8 +2,7 @@
 //! egress rules. This file adds the limits on published ports, and the marks for the node's firewall.
 
 use skep_ebpf_common::{
-    CONFINED_MARK, DropReason, OWN_DEDICATED, POLICY_CONFINED, POLICY_CONFINED_AUDIT, POLICY_EGRESS,
-    POLICY_PROTECTED, POLICY_PROTECTED_AUDIT, PublishedKey, REPLY_ONLY_MARK,
+    CONFINED_MARK, DropReason, OWN_DEDICATED, PolicyFlags, PublishedKey, REPLY_ONLY_MARK,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::policy_decision::{Decision, LocalEnds};
@@ -32,16 +31,17 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
     path.destination_be = headers.destination_be;
     path.receiver_be = A::default();
     let closed_to = port_restriction(&scratch.sender, &scratch.network, &scratch.packet.headers);
-    if closed_to != 0 {
+    if !closed_to.is_empty() {
         policy_rules::load_workloads(scratch, 0);
-        let is_audited = closed_to & (POLICY_CONFINED | POLICY_PROTECTED) == 0;
+        let is_audited = !closed_to.intersects(PolicyFlags::CONFINED | PolicyFlags::PROTECTED);
         let decision = Decision::violation(DropReason::RestrictedPort, is_audited);
         if !is_audited {
             return reject(scratch, decision, LocalEnds::SENDER);
         }
         report(scratch, decision, LocalEnds::SENDER);
     }
-    if scratch.sender.policy & (POLICY_CONFINED | POLICY_CONFINED_AUDIT) != 0 {
+    let confined = PolicyFlags::CONFINED | PolicyFlags::CONFINED_AUDIT;
+    if scratch.sender.policy.intersects(confined) {
         let decision = confined_ports::evaluate_port(scratch);
         if decision != Decision::ALLOW {
             policy_rules::load_workloads(scratch, 0);
@@ -51,13 +51,13 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
             report(scratch, decision, LocalEnds::SENDER);
         }
     }
-    if scratch.sender.policy & POLICY_CONFINED != 0
+    if scratch.sender.policy.contains(PolicyFlags::CONFINED)
         && policy_rules::is_swarm_address(&scratch.network, &scratch.packet.headers.destination_be.address())
     {
         // Mark every packet, not only the SYN, because conntrack also creates a connection for a forged ACK.
         skb.set_mark(CONFINED_MARK);
     }
-    if scratch.sender.policy & POLICY_EGRESS == 0 {
+    if !scratch.sender.policy.contains(PolicyFlags::EGRESS) {
         return Verdict::UNDECIDED;
     }
     scratch.policy.is_reply_only = 0;
@@ -69,18 +69,18 @@ fn check_leaving<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
 }
 
 /// If the packet is for a published port whose allow list this container must not bypass, returns the
-/// `POLICY_` bits that say why. Otherwise returns 0. The container's node must check this. At the entry node,
-/// the packet has a node's source address, and nodes are always allowed.
+/// flags that say why. The container's node must check this. At the entry node, the packet has a node's
+/// source address, and nodes are always allowed.
 #[inline(always)]
 fn port_restriction<A: Family>(
     sender: &SenderScratch<A>,
     network: &NetworkScratch<A>,
     headers: &Headers<A>,
-) -> u32 {
-    let scope =
-        sender.policy & (POLICY_CONFINED | POLICY_PROTECTED | POLICY_CONFINED_AUDIT | POLICY_PROTECTED_AUDIT);
-    if scope == 0 {
-        return 0;
+) -> PolicyFlags {
+    let audited = PolicyFlags::CONFINED_AUDIT | PolicyFlags::PROTECTED_AUDIT;
+    let scope = sender.policy & (PolicyFlags::CONFINED | PolicyFlags::PROTECTED | audited);
+    if scope.is_empty() {
+        return PolicyFlags::empty();
     }
     let destination_be = headers.destination_be;
     if destination_be.is_host_placeholder() {
@@ -99,10 +99,10 @@ fn port_restriction<A: Family>(
     }
     let closed_to = RESTRICTED_PORTS
         .read(key)
-        .map_or(0, |closed_to| closed_to & scope);
-    if closed_to != 0 && policy_rules::is_swarm_address(network, &destination_be.address()) {
+        .map_or(PolicyFlags::empty(), |closed_to| *closed_to & scope);
+    if !closed_to.is_empty() && policy_rules::is_swarm_address(network, &destination_be.address()) {
         closed_to
     } else {
-        0
+        PolicyFlags::empty()
     }
 }

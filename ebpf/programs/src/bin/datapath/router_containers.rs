@@ -5,7 +5,7 @@
 //! packets only from containers that have a route through it, and cannot attract traffic by its label alone.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_CONTAINER, EndpointFlags, EndpointValue, GATEWAY_MAC, POLICY_OVERLAY,
+    Address, DropReason, ENDPOINT_CONTAINER, EndpointFlags, EndpointValue, GATEWAY_MAC, PolicyFlags,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -72,7 +72,7 @@ fn send<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, otherwise: Verdict) 
     if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
-    if hop.flags.contains(EndpointFlags::POLICY) || interface.policy & POLICY_OVERLAY != 0 {
+    if hop.flags.contains(EndpointFlags::POLICY) || interface.policy.contains(PolicyFlags::OVERLAY) {
         scratch.network.vni = interface.network;
         let verdict = check_policy(scratch, sender_be, hop_be, LocalEnds::from_sender_to(hop.ifindex));
         if verdict != Verdict::UNDECIDED {

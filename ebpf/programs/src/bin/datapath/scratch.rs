@@ -9,8 +9,8 @@ use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
-    Announcement, DirectPathValue, EgressKey, FlowKey, FlowValue, FragmentKey, PublishedValue, QueryKey, Row,
-    RuleKey, Sample, ViolationKey, Workload,
+    Announcement, DirectPathValue, EgressKey, FlowKey, FlowValue, FragmentKey, PolicyFlags, PublishedValue,
+    QueryKey, Row, RuleKey, Sample, ViolationKey, Workload,
 };
 use skep_ebpf_programs::flood_detection::LocalHandshakes;
 use skep_ebpf_programs::flow_history::RecentKinds;
@@ -100,8 +100,8 @@ pub struct SenderScratch<A> {
     pub ingress_be: A,
     pub ingress_network: u32,
     pub container: u32,
-    /// The `POLICY_` bits of the packet's source address.
-    pub policy: u32,
+    /// The flags of the packet's source address.
+    pub policy: PolicyFlags,
 }
 
 /// How a response gets back to the packet's sender.

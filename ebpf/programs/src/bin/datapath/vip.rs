@@ -8,7 +8,7 @@ use aya_ebpf::helpers::bpf_get_prandom_u32;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
     Address, BackendKey, DropReason, EndpointFlags, EndpointValue, FLOW_BYPASSED, FLOW_VIP, FlowKey,
-    FlowState, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, POLICY_OVERLAY,
+    FlowState, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, PolicyFlags,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -302,7 +302,8 @@ pub fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) ->
         end(&scratch.packet.key);
         return Verdict::refuse(DropReason::DeadNode);
     }
-    if endpoint.flags.contains(EndpointFlags::POLICY) || scratch.sender.policy & POLICY_OVERLAY != 0 {
+    if endpoint.flags.contains(EndpointFlags::POLICY) || scratch.sender.policy.contains(PolicyFlags::OVERLAY)
+    {
         // Replies are checked before their translation, so policy must see a substitute port here, too.
         let client_port_be = scratch.packet.headers.tuple.source_port_be;
         scratch.packet.headers.tuple.source_port_be = scratch.packet.to.source_port_be;
