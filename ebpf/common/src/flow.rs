@@ -72,19 +72,26 @@ pub const ORIGIN_UPLINK: u8 = 1;
 /// `FlowValue::origin`: the client is a process on the entry node (`return_node`) itself.
 pub const ORIGIN_HOST: u8 = 2;
 
-/// `FlowValue::flags`: replies leave from the task's node.
-pub const FLOW_DSR: u8 = 1;
-/// `FlowValue::flags`: the client dialed a floating IP, so replies leave through the address's active node.
-pub const FLOW_FLOATING_IP: u8 = 2;
-/// `FlowValue::flags`, for a [`FLOW_POLICY`] flow: the connection was opened by the end in `FlowKey::server`,
-/// not by the end in `FlowKey::client`.
-pub const FLOW_REVERSED: u8 = 4;
-/// `FlowValue::flags`, for a [`FLOW_VIP`] flow of TCP: the client already has a connection from this port to
-/// the task's own address.
-pub const FLOW_COLLIDED: u8 = 8;
-/// `FlowValue::flags`, for a [`FLOW_VIP`] flow of UDP: the client's last datagram from this port went to the
-/// task's own address, so replies are not translated.
-pub const FLOW_BYPASSED: u8 = 16;
+bitflags::bitflags! {
+    /// The properties of a flow.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct FlowFlags: u8 {
+        /// Replies leave from the task's node.
+        const DSR = 1;
+        /// The client dialed a floating IP, so replies leave through the address's active node.
+        const FLOATING_IP = 2;
+        /// For a [`FLOW_POLICY`] flow: the connection was opened by the end in `FlowKey::server`, not by the
+        /// end in `FlowKey::client`.
+        const REVERSED = 4;
+        /// For a [`FLOW_VIP`] flow of TCP: the client already has a connection from this port to the task's
+        /// own address.
+        const COLLIDED = 8;
+        /// For a [`FLOW_VIP`] flow of UDP: the client's last datagram from this port went to the task's own
+        /// address, so replies are not translated.
+        const BYPASSED = 16;
+    }
+}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
@@ -100,8 +107,7 @@ pub struct FlowValue {
     pub forward: FlowState,
     pub reverse: FlowState,
     pub origin: u8,
-    /// A combination of flags such as [`FLOW_DSR`].
-    pub flags: u8,
+    pub flags: FlowFlags,
     /// The entry node of the client's last packet.
     pub return_node: u32,
     /// The time of the last packet, in seconds of CLOCK_MONOTONIC.

@@ -5,7 +5,7 @@
 //! flow's state only if it has a sequence number that a forger cannot know. A task's packets are always
 //! trusted, because the task's node has checked the sender.
 
-use crate::{FLOW_COLLIDED, FLOW_MESH, FlowState, FlowValue};
+use crate::{FLOW_MESH, FlowFlags, FlowState, FlowValue};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -247,7 +247,7 @@ impl Stage {
             return Self::Established;
         }
         // A collided flow waits for nothing, because its connection moves to another port.
-        let has_ended = is_closed(value) || value.flags & FLOW_COLLIDED != 0;
+        let has_ended = is_closed(value) || value.flags.contains(FlowFlags::COLLIDED);
         match self {
             Self::Waiting if !has_ended => Self::Waiting,
             _ => Self::Finished,

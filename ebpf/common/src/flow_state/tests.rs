@@ -241,7 +241,7 @@ fn udp_flow_lives_longer_after_reply() {
 fn a_flow_waits_until_it_opens_or_ends() {
     use Stage::{Established, Finished, Waiting};
     let collided = FlowValue {
-        flags: FLOW_COLLIDED,
+        flags: FlowFlags::COLLIDED,
         ..FlowValue::default()
     };
     for (flow, expected) in [

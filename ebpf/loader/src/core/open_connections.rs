@@ -9,7 +9,7 @@ use skep_common::socket_table::{self, CLOSE, LISTEN, Socket, TIME_WAIT};
 use skep_ebpf_common::flow_state::TCP;
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
 use skep_ebpf_common::{
-    Address, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FLOW_VIP, FlowKey, FlowState, FlowValue,
+    Address, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_VIP, FlowFlags, FlowKey, FlowState, FlowValue,
 };
 
 use crate::core::map_contents::{address, ip_address};
@@ -91,9 +91,9 @@ pub fn flow(vni: u32, connection: &OpenConnection, now_s: u32) -> (FlowKey, Flow
     let rank = |end: SocketAddr| (end.port(), digest_be(end.ip()));
     let OpenConnection { client, server } = *connection;
     let (higher, lower, flags) = if rank(client) >= rank(server) {
-        (client, server, 0)
+        (client, server, FlowFlags::empty())
     } else {
-        (server, client, FLOW_REVERSED)
+        (server, client, FlowFlags::REVERSED)
     };
     let key = FlowKey {
         network: vni,

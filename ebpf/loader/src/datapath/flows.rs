@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use skep_ebpf_common::flow_state::{TCP, is_open, lifetime_s};
-use skep_ebpf_common::{FLOW_MESH, FLOW_REVERSED, FlowKey, FlowValue, Setting, maps};
+use skep_ebpf_common::{FLOW_MESH, FlowFlags, FlowKey, FlowValue, Setting, maps};
 
 use super::{Datapath, DatapathError};
 use crate::core::flow_eviction::{self, Candidate};
@@ -120,7 +120,7 @@ impl FlowTables {
         let mut candidates = Vec::new();
         self.established.walk(|key, value| {
             let idle_s = now_s.saturating_sub(value.last_seen_s);
-            let is_reversed = value.flags & FLOW_REVERSED != 0;
+            let is_reversed = value.flags.contains(FlowFlags::REVERSED);
             candidates.push(Candidate {
                 key,
                 idle_s,

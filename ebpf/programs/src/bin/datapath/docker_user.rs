@@ -5,8 +5,8 @@
 //! The other packets of a TCP connection need no check, because they cannot open a flow on any node.
 
 use skep_ebpf_common::{
-    ADMITTED_MARK, ADMITTED_WITHOUT_DF, Address, DropReason, FLOW_FLOATING_IP, ORIGIN_UPLINK, OWN_DEDICATED,
-    OWN_FLOATING_IP, PublishedFlags,
+    ADMITTED_MARK, ADMITTED_WITHOUT_DF, Address, DropReason, ORIGIN_UPLINK, OWN_DEDICATED, OWN_FLOATING_IP,
+    PublishedFlags,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
@@ -44,11 +44,7 @@ pub fn resume(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     let Some(own) = OWN_ADDRESSES.read(Address::v4(scratch.packet.headers.destination_be)) else {
         return Verdict::drop(DropReason::HostToOverlay);
     };
-    scratch.mesh.flow_flags = if own.flags & OWN_FLOATING_IP != 0 {
-        u32::from(FLOW_FLOATING_IP)
-    } else {
-        0
-    };
+    scratch.mesh.set_floating_ip(own.flags & OWN_FLOATING_IP != 0);
     scratch.port.dedicated = own.flags & OWN_DEDICATED;
     scratch.network.vni = 0;
     if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {

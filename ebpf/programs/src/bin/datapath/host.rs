@@ -62,7 +62,7 @@ fn to_mesh<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         return Verdict::drop(reason);
     }
     scratch.network.vni = 0;
-    scratch.mesh.flow_flags = 0;
+    scratch.mesh.set_floating_ip(false);
     if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);
     }

@@ -4,10 +4,9 @@
 
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
-    Address, DropReason, EndpointFlags, FLOW_DSR, FLOW_FLOATING_IP, FLOW_MESH, FlowValue, GATEWAY_MAC,
-    HOLDER_TTL_S, MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader,
-    ORIGIN_HOST, ORIGIN_UPLINK, OUTER_LEAF_ONLY, OWN_MULTIHOMED, PublishedFlags, PublishedKey,
-    PublishedValue,
+    Address, DropReason, EndpointFlags, FLOW_MESH, FlowFlags, FlowValue, GATEWAY_MAC, HOLDER_TTL_S,
+    MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST,
+    ORIGIN_UPLINK, OUTER_LEAF_ONLY, OWN_MULTIHOMED, PublishedFlags, PublishedKey, PublishedValue,
 };
 use skep_ebpf_programs::headers::{Headers, TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
@@ -159,7 +158,7 @@ fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdic
         kind,
         hop: scratch.mesh.state.hop,
         flags: flag(
-            scratch.mesh.flow_flags & u32::from(FLOW_FLOATING_IP) != 0,
+            scratch.mesh.flow_flags().contains(FlowFlags::FLOATING_IP),
             MESH_FLOATING_IP,
         ) | flag(scratch.port.dedicated != 0, MESH_DEDICATED)
             | flag(scratch.mesh.state.unsettled, MESH_UNSETTLED),
@@ -204,11 +203,11 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         client_port_be,
         task_be,
     );
-    let mut flags = scratch.mesh.flow_flags as u8;
+    let mut flags = scratch.mesh.flow_flags();
     if scratch.port.published.flags.contains(PublishedFlags::DSR)
         && scratch.mesh.origin == u32::from(ORIGIN_UPLINK)
     {
-        flags |= FLOW_DSR;
+        flags |= FlowFlags::DSR;
     }
     if scratch.mesh.state.action == Action::Open {
         let is_outside_tcp =
@@ -280,7 +279,7 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     let dialed_be = A::of(&found.value.dialed);
     let return_node = found.value.return_node;
     let origin = found.value.origin;
-    let flags = u32::from(found.value.flags);
+    let flags = found.value.flags;
     scratch.packet.to = Tuple {
         source_be: dialed_be,
         source_port_be: found.value.dialed_port_be,
@@ -291,7 +290,7 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     let client_be = client.0;
     // In mode `dsr`, look up the route to the client. If the client is this node itself, there is no route,
     // and the reply returns through the entry node.
-    let direct = if flags & u32::from(FLOW_DSR) != 0 {
+    let direct = if flags.contains(FlowFlags::DSR) {
         route_to_client(skb, dialed_be, client_be)
     } else {
         0
@@ -341,10 +340,15 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
 /// If the entry node or its agent is down, and this node also has the address (as with anycast), the reply
 /// leaves from this node.
 #[inline(always)]
-pub fn exit_node<A: Family>(packet: &PacketScratch<A>, flags: u32, dialed_be: A, entry_node: u32) -> u32 {
+pub fn exit_node<A: Family>(
+    packet: &PacketScratch<A>,
+    flags: FlowFlags,
+    dialed_be: A,
+    entry_node: u32,
+) -> u32 {
     let here = node();
     let address = dialed_be.address();
-    if flags & u32::from(FLOW_FLOATING_IP) != 0 {
+    if flags.contains(FlowFlags::FLOATING_IP) {
         let holder = match ACTIVE_NODES.read(address) {
             Some(entry) if packet.now_s > entry.updated_s + HOLDER_TTL_S => return entry_node,
             Some(entry) => entry.node,

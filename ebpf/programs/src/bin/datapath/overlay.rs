@@ -6,9 +6,9 @@
 use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
-    Address, DropReason, ETHERTYPE_ROUTES, ETHERTYPE_TEST, EndpointFlags, FLOW_FLOATING_IP, MESH_DEDICATED,
-    MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED,
-    ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED, is_tunnel_address,
+    Address, DropReason, ETHERTYPE_ROUTES, ETHERTYPE_TEST, EndpointFlags, MESH_DEDICATED, MESH_FLOATING_IP,
+    MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED, ORIGIN_HOST,
+    ORIGIN_UPLINK, OUTER_SAVED, is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -223,11 +223,7 @@ fn from_mesh<A: Family>(
     };
     scratch.reply.return_path = ReturnPath::Mesh;
     let is_floating_ip = header.flags & MESH_FLOATING_IP != 0;
-    scratch.mesh.flow_flags = if is_floating_ip {
-        u32::from(FLOW_FLOATING_IP)
-    } else {
-        0
-    };
+    scratch.mesh.set_floating_ip(is_floating_ip);
     scratch.port.dedicated = u32::from(header.flags & MESH_DEDICATED);
     let from_host = scratch.packet.headers.tuple.destination_be.is_host_placeholder();
     scratch.mesh.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
@@ -259,7 +255,7 @@ fn refuse_unpublished<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
     scratch.packet.read_clock();
     let dialed_be = scratch.packet.headers.destination_be;
     let mesh = &scratch.mesh;
-    if mesh::exit_node(&scratch.packet, mesh.flow_flags, dialed_be, mesh.entry) == node() {
+    if mesh::exit_node(&scratch.packet, mesh.flow_flags(), dialed_be, mesh.entry) == node() {
         Verdict::drop(DropReason::NoBackend)
     } else {
         Verdict::refuse(DropReason::NoBackend)

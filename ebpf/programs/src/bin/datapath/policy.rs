@@ -7,8 +7,8 @@
 use aya_ebpf::bindings::BPF_NOEXIST;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    DropReason, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FLOW_REVERSED, FlowKey, FlowState, FlowValue,
-    HostAliasValue, RuleKey, Sample, ViolationKey, Workload, WorkloadFlags,
+    DropReason, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FlowFlags, FlowKey, FlowState, FlowValue, HostAliasValue,
+    RuleKey, Sample, ViolationKey, Workload, WorkloadFlags,
 };
 use skep_ebpf_programs::headers::{
     FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, UDP,
@@ -104,7 +104,7 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
         &scratch.packet.headers,
         &scratch.policy.path,
     );
-    scratch.policy.direction = u32::from(direction);
+    scratch.policy.direction = u32::from(direction.bits());
     let Some(found) = flows::find(&scratch.packet.key, FLOW_POLICY) else {
         return check_untracked(scratch, local);
     };
@@ -178,24 +178,24 @@ fn infer_reply_state<A: Family>(headers: &Headers<A>, flow: &mut FlowValue) {
     }
 }
 
-/// Sets a key that is the same for both directions. Returns [`FLOW_REVERSED`] if the packet's source is the
-/// key's `server`, and 0 otherwise.
+/// Sets a key that is the same for both directions. Returns [`FlowFlags::REVERSED`] if the packet's source is
+/// the key's `server`.
 #[inline(always)]
 fn set_key<A: Family>(
     key: &mut FlowKey,
     network: &NetworkScratch<A>,
     headers: &Headers<A>,
     path: &Path<A>,
-) -> u8 {
+) -> FlowFlags {
     let tuple = &headers.tuple;
     let source = (&path.source_be, tuple.source_port_be);
     let destination = (&path.destination_be, tuple.destination_port_be);
     // The end with the higher port is usually the client.
     let rank = |end: (&A, u16)| u64::from(u16::from_be(end.1)) << 32 | u64::from(end.0.digest_be());
     let (client, server, direction) = if rank(source) >= rank(destination) {
-        (source, destination, 0)
+        (source, destination, FlowFlags::empty())
     } else {
-        (destination, source, FLOW_REVERSED)
+        (destination, source, FlowFlags::REVERSED)
     };
     // Write the fields one by one, because the stack has no space for a copy of the key.
     key.network = network.vni;
@@ -251,7 +251,7 @@ fn evaluate_and_track<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> 
     let generation = generation_for(scratch, decision);
     policy_rules::renew_address(scratch);
     scratch.packet.value = FlowValue {
-        flags: scratch.policy.direction as u8,
+        flags: FlowFlags::from_bits_retain(scratch.policy.direction as u8),
         ..FlowValue::default()
     };
     scratch

@@ -19,7 +19,7 @@
 
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
-use skep_ebpf_common::{Address, DropReason, FLOW_BYPASSED, FLOW_COLLIDED, FLOW_VIP, FlowValue};
+use skep_ebpf_common::{Address, DropReason, FLOW_VIP, FlowFlags, FlowValue};
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, Tuple, UDP};
 use skep_ebpf_programs::scalar::Scalar;
 use skep_ebpf_programs::verdict::Verdict;
@@ -142,7 +142,7 @@ fn classify<A: Family>(packet: &PacketScratch<A>) -> Search {
     let is_own = !flow.task.is_none()
         && A::of(&flow.dialed) == tuple.destination_be
         && flows::client_port(flow, packet.key.client_port_be) == tuple.source_port_be;
-    if flow.flags & FLOW_COLLIDED != 0 {
+    if flow.flags.contains(FlowFlags::COLLIDED) {
         // The connection moves to another port. The disabled flow keeps this port in use until it expires.
         if is_own && packet.headers.opens() {
             flow.task = Address::default();
@@ -177,7 +177,7 @@ pub fn create_flow<A: Family>(packet: &mut PacketScratch<A>) -> bool {
     packet.value.dialed_port_be = tuple.destination_port_be;
     packet.value.task_port_be = tuple.destination_port_be;
     packet.value.origin = 0;
-    packet.value.flags = 0;
+    packet.value.flags = FlowFlags::empty();
     packet.value.return_node = 0;
     packet.value.client_port_be = 0;
     if packet.headers.protocol == UDP {
@@ -199,15 +199,15 @@ pub fn create_flow<A: Family>(packet: &mut PacketScratch<A>) -> bool {
 #[inline(always)]
 pub fn is_for_direct_connection<A: Family>(headers: &Headers<A>, flow: &mut FlowValue) -> bool {
     if headers.accepts() {
-        flow.flags = 0;
+        flow.flags = FlowFlags::empty();
         return false;
     }
-    let has_collided = flow.flags & FLOW_COLLIDED != 0;
+    let has_collided = flow.flags.contains(FlowFlags::COLLIDED);
     if has_collided || headers.form != FORM_UNFRAGMENTED || headers.tcp_flags & (TCP_ACK | TCP_RST) != TCP_ACK
     {
         return has_collided;
     }
-    flow.flags = FLOW_COLLIDED;
+    flow.flags = FlowFlags::COLLIDED;
     set_mark(TCP, headers.tuple.destination_port_be);
     headers.segment().has_data || headers.tcp_flags & TCP_FIN != 0
 }
@@ -233,10 +233,10 @@ fn separate_direct_flow<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
     if scratch.packet.headers.protocol == UDP {
         if let Some(found) = flows::find(&scratch.packet.key, FLOW_VIP)
             && A::of(&found.value.task) == scratch.packet.headers.tuple.destination_be
-            && found.value.flags != FLOW_BYPASSED
+            && found.value.flags != FlowFlags::BYPASSED
             && scratch.packet.headers.opens()
         {
-            found.value.flags = FLOW_BYPASSED;
+            found.value.flags = FlowFlags::BYPASSED;
         }
         return Verdict::PASS;
     }

@@ -196,7 +196,7 @@ fn send_back<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         let client_be = scratch.packet.headers.source_be;
         let exit = mesh::exit_node(
             &scratch.packet,
-            scratch.mesh.flow_flags,
+            scratch.mesh.flow_flags(),
             dialed_be,
             scratch.mesh.entry,
         );

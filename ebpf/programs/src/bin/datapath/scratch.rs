@@ -9,8 +9,8 @@ use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
-    Announcement, DirectPathValue, EgressKey, FlowKey, FlowValue, FragmentKey, PolicyFlags, PublishedValue,
-    QueryKey, Row, RuleKey, Sample, ViolationKey, Workload,
+    Announcement, DirectPathValue, EgressKey, FlowFlags, FlowKey, FlowValue, FragmentKey, PolicyFlags,
+    PublishedValue, QueryKey, Row, RuleKey, Sample, ViolationKey, Workload,
 };
 use skep_ebpf_programs::flood_detection::LocalHandshakes;
 use skep_ebpf_programs::flow_history::RecentKinds;
@@ -152,12 +152,26 @@ pub struct MeshScratch {
     /// The entry node and the `ORIGIN_` value.
     pub entry: u32,
     pub origin: u32,
-    /// The `FLOW_` flags to store if the packet opens a new flow.
-    pub flow_flags: u32,
+    /// The [`FlowFlags`] to store if the packet opens a new flow.
+    flow_flags: u32,
     /// The `OUTER_` bits of an IPv4 packet from another node.
     pub outer_flags: u32,
     /// The rate limit of flow searches. It persists between packets.
     pub budget: Budget,
+}
+
+impl MeshScratch {
+    #[inline(always)]
+    pub fn flow_flags(&self) -> FlowFlags {
+        FlowFlags::from_bits_retain(self.flow_flags as u8)
+    }
+
+    /// Records whether the client dialed a floating IP.
+    #[inline(always)]
+    pub fn set_floating_ip(&mut self, is_floating_ip: bool) {
+        let flag = u32::from(FlowFlags::FLOATING_IP.bits());
+        self.flow_flags = if is_floating_ip { flag } else { 0 };
+    }
 }
 
 /// The local task that `flow_lookup.rs` has selected for the packet.
@@ -199,7 +213,7 @@ pub struct PolicyScratch<A> {
     pub prefix: Key<EgressKey>,
     pub path: Path<A>,
     pub generation: u32,
-    /// The packet's direction relative to [`PacketScratch::key`]: 0 or `FLOW_REVERSED`.
+    /// The packet's direction relative to [`PacketScratch::key`]: 0 or the bit of [`FlowFlags::REVERSED`].
     pub direction: u32,
     /// 1 if the packet must get `REPLY_ONLY_MARK`.
     pub is_reply_only: u32,

@@ -4,8 +4,8 @@
 
 use aya_ebpf::bindings::BPF_EXIST;
 use skep_ebpf_common::{
-    ADDRESS_LIFETIME_NS, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason, FLOW_FLOATING_IP, ORIGIN_UPLINK,
-    OWN_DEDICATED, OWN_FLOATING_IP, PublishedFlags, UNFILTERED_MARK,
+    ADDRESS_LIFETIME_NS, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason, ORIGIN_UPLINK, OWN_DEDICATED,
+    OWN_FLOATING_IP, PublishedFlags, UNFILTERED_MARK,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, Headers, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -73,11 +73,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if floating_ip == 0 && liveness_echo::is_candidate(&scratch.packet.headers) {
         return liveness_echo::reflect(skb, &scratch.packet.headers);
     }
-    scratch.mesh.flow_flags = if floating_ip != 0 {
-        u32::from(FLOW_FLOATING_IP)
-    } else {
-        0
-    };
+    scratch.mesh.set_floating_ip(floating_ip != 0);
     scratch.port.dedicated = own.flags & OWN_DEDICATED;
     scratch.reply.return_path = ReturnPath::Plain;
     // The ports of a later fragment must be looked up in `FRAGMENTS`. For packets from outside, that map's

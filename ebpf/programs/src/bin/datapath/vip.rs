@@ -7,8 +7,8 @@ use aya_ebpf::bindings::BPF_ANY;
 use aya_ebpf::helpers::bpf_get_prandom_u32;
 use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    Address, BackendKey, DropReason, EndpointFlags, EndpointValue, FLOW_BYPASSED, FLOW_VIP, FlowKey,
-    FlowState, MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, PolicyFlags,
+    Address, BackendKey, DropReason, EndpointFlags, EndpointValue, FLOW_VIP, FlowFlags, FlowKey, FlowState,
+    MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, PolicyFlags,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -84,8 +84,8 @@ fn find_flow_or_pick<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backend
                     && (is_closed(found.value)
                         || !is_serving(&scratch.network, &packet.headers, A::of(&found.value.task)))) =>
         {
-            if found.value.flags == FLOW_BYPASSED {
-                found.value.flags = 0;
+            if found.value.flags == FlowFlags::BYPASSED {
+                found.value.flags = FlowFlags::empty();
             }
             let task_be = A::of(&found.value.task);
             flows::touch_forward(packet, found);
@@ -163,7 +163,7 @@ pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratc
     let Some(found) = flows::find(&packet.key, FLOW_VIP) else {
         return false;
     };
-    if A::of(&found.value.task) != from.source_be || found.value.flags == FLOW_BYPASSED {
+    if A::of(&found.value.task) != from.source_be || found.value.flags == FlowFlags::BYPASSED {
         return false;
     }
     if !found.value.reverse.contains(FlowState::SEEN)
