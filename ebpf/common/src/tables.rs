@@ -287,12 +287,19 @@ pub struct NodeValue {
     pub mesh_be: u32,
 }
 
-/// `OwnAddressValue::flags`: the address is a floating IP.
-pub const OWN_FLOATING_IP: u32 = 1;
-/// `OwnAddressValue::flags`: the address serves only the ports that are published on it explicitly.
-pub const OWN_DEDICATED: u32 = 2;
-/// `OwnAddressValue::flags`: the node has several uplinks, so a reply needs a route lookup.
-pub const OWN_MULTIHOMED: u32 = 4;
+bitflags::bitflags! {
+    /// The properties of one of the node's addresses.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct OwnAddressFlags: u32 {
+        /// The address is a floating IP.
+        const FLOATING_IP = 1;
+        /// The address serves only the ports that are published on it explicitly.
+        const DEDICATED = 2;
+        /// The node has several uplinks, so a reply needs a route lookup.
+        const MULTIHOMED = 4;
+    }
+}
 
 /// `OWN_ADDRESSES`: the addresses on which this node accepts clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -300,7 +307,7 @@ pub const OWN_MULTIHOMED: u32 = 4;
 pub struct OwnAddressValue {
     /// The egress interface for packets with this source address. 0 means that a route lookup decides.
     pub ifindex: u32,
-    pub flags: u32,
+    pub flags: OwnAddressFlags,
     /// The interface's MAC address, for ARP replies.
     pub mac: [u8; 6],
     pub pad: u16,

@@ -9,9 +9,9 @@ use ipnet::IpNet;
 use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_VIP, EndpointFlags, EndpointKey,
     EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NETWORK_ENCRYPTED, NETWORK_INGRESS,
-    NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OWN_DEDICATED, OWN_FLOATING_IP,
-    OWN_MULTIHOMED, OwnAddressValue, PolicyFlags, Ports, PublishedKey, Receivers, RouterValue, RuleKey,
-    SourceKey, SourcePortKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
+    NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OwnAddressFlags, OwnAddressValue,
+    PolicyFlags, Ports, PublishedKey, Receivers, RouterValue, RuleKey, SourceKey, SourcePortKey, SourceValue,
+    UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
 };
 
 use crate::core::multicast;
@@ -171,7 +171,7 @@ pub fn network_order(address: Ipv4Addr) -> u32 {
 /// replaces the entry for the uplink address. If a floating IP's interface is missing from `macs`, the
 /// interface does not exist, and the entry gets the ifindex 0.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
-    let multihomed = flag_if(tables.uplinks.len() > 1, OWN_MULTIHOMED);
+    let multihomed = flag_if(tables.uplinks.len() > 1, OwnAddressFlags::MULTIHOMED);
     let uplink_addresses = tables.uplinks.iter().flat_map(|uplink| {
         let value = OwnAddressValue {
             ifindex: uplink.ifindex,
@@ -186,7 +186,9 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
             .map_or((0, [0; 6]), |mac| (entry.ifindex, *mac));
         let value = OwnAddressValue {
             ifindex,
-            flags: OWN_FLOATING_IP | flag_if(entry.dedicated, OWN_DEDICATED) | multihomed,
+            flags: OwnAddressFlags::FLOATING_IP
+                | flag_if(entry.dedicated, OwnAddressFlags::DEDICATED)
+                | multihomed,
             mac,
             pad: 0,
         };

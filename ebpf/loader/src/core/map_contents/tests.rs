@@ -158,14 +158,17 @@ fn floating_ip_stays_a_swarm_address_on_active_node() {
         ..Tables::default()
     };
     let own = contents(&all, &BTreeMap::new(), &BTreeMap::from([(2, [7; 6])])).own_addresses;
-    assert_eq!(own[&address(ip(1))].flags, 0);
+    assert_eq!(own[&address(ip(1))].flags, OwnAddressFlags::empty());
     let shared = own[&address(ip(100))];
     assert_eq!(
         (shared.ifindex, shared.flags, shared.mac),
-        (2, OWN_FLOATING_IP, [7; 6])
+        (2, OwnAddressFlags::FLOATING_IP, [7; 6])
     );
     let gone = own[&address(ip(101))];
-    assert_eq!((gone.ifindex, gone.flags), (0, OWN_FLOATING_IP | OWN_DEDICATED));
+    assert_eq!(
+        (gone.ifindex, gone.flags),
+        (0, OwnAddressFlags::FLOATING_IP | OwnAddressFlags::DEDICATED)
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! handles IPv6.
 
 use aya_ebpf::helpers::bpf_ktime_get_ns;
-use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OWN_FLOATING_IP, SourceKey};
+use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OwnAddressFlags, SourceKey};
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::packet::Packet;
 use skep_ebpf_programs::parse;
@@ -100,7 +100,7 @@ pub fn from_uplink(skb: &mut Skb) -> Verdict {
     let Some(own) = OWN_ADDRESSES.read(Address::v4(arp.target_be)) else {
         return Verdict::PASS;
     };
-    if own.flags & OWN_FLOATING_IP == 0 {
+    if !own.flags.contains(OwnAddressFlags::FLOATING_IP) {
         return Verdict::PASS;
     }
     let mac = own.mac;

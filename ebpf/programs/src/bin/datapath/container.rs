@@ -5,7 +5,7 @@
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_VIP, EndpointFlags, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
-    NETWORK_SUBNETS, NetworkValue, OWN_FLOATING_IP, PolicyFlags, Setting, SourceKey,
+    NETWORK_SUBNETS, NetworkValue, OwnAddressFlags, PolicyFlags, Setting, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, Headers, TCP, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -265,7 +265,7 @@ fn has_route_from_host<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u3
     let headers = &scratch.packet.headers;
     let own = OWN_ADDRESSES.read(headers.destination_be.address());
     u32::from(
-        own.is_some_and(|own| own.flags & OWN_FLOATING_IP == 0)
+        own.is_some_and(|own| !own.flags.contains(OwnAddressFlags::FLOATING_IP))
             && transmit::route(skb, headers.destination_be, headers.source_be) != 0,
     )
 }

@@ -5,8 +5,7 @@
 //! The other packets of a TCP connection need no check, because they cannot open a flow on any node.
 
 use skep_ebpf_common::{
-    ADMITTED_MARK, ADMITTED_WITHOUT_DF, Address, DropReason, ORIGIN_UPLINK, OWN_DEDICATED, OWN_FLOATING_IP,
-    PublishedFlags,
+    ADMITTED_MARK, ADMITTED_WITHOUT_DF, Address, DropReason, ORIGIN_UPLINK, OwnAddressFlags, PublishedFlags,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
@@ -44,8 +43,9 @@ pub fn resume(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Verdict {
     let Some(own) = OWN_ADDRESSES.read(Address::v4(scratch.packet.headers.destination_be)) else {
         return Verdict::drop(DropReason::HostToOverlay);
     };
-    scratch.mesh.set_floating_ip(own.flags & OWN_FLOATING_IP != 0);
-    scratch.port.dedicated = own.flags & OWN_DEDICATED;
+    let is_floating_ip = own.flags.contains(OwnAddressFlags::FLOATING_IP);
+    scratch.mesh.set_floating_ip(is_floating_ip);
+    scratch.port.dedicated = (own.flags & OwnAddressFlags::DEDICATED).bits();
     scratch.network.vni = 0;
     if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {
         return Verdict::drop(DropReason::FragmentUnknown);

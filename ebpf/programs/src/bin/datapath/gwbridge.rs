@@ -8,7 +8,7 @@ use core::ops::RangeInclusive;
 use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::helpers::bpf_redirect;
 use skep_ebpf_common::{
-    Address, CONFINED_BRIDGE_SOURCE, DropReason, GATEWAY_MAC, HostAliasValue, OWN_FLOATING_IP, Redirect,
+    Address, CONFINED_BRIDGE_SOURCE, DropReason, GATEWAY_MAC, HostAliasValue, OwnAddressFlags, Redirect,
     TRACKED_MARK,
 };
 use skep_ebpf_programs::family::Ip;
@@ -179,7 +179,7 @@ fn is_host<A: Family>(entry: &HostAliasValue, address_be: A) -> bool {
         || LOCAL_ADDRESSES.read(address).is_some()
             && OWN_ADDRESSES
                 .read(address)
-                .is_none_or(|own| own.flags & OWN_FLOATING_IP == 0)
+                .is_none_or(|own| !own.flags.contains(OwnAddressFlags::FLOATING_IP))
 }
 
 #[inline(always)]

@@ -6,7 +6,7 @@ use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
     Address, DropReason, EndpointFlags, FLOW_MESH, FlowFlags, FlowValue, GATEWAY_MAC, HOLDER_TTL_S,
     MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST,
-    ORIGIN_UPLINK, OUTER_LEAF_ONLY, OWN_MULTIHOMED, PublishedFlags, PublishedKey, PublishedValue,
+    ORIGIN_UPLINK, OUTER_LEAF_ONLY, OwnAddressFlags, PublishedFlags, PublishedKey, PublishedValue,
 };
 use skep_ebpf_programs::headers::{Headers, TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
@@ -388,7 +388,7 @@ pub fn send_to_client<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> V
         if ifindex == 0 {
             return Verdict::drop(DropReason::NoRoute);
         }
-    } else if own.flags & OWN_MULTIHOMED != 0 {
+    } else if own.flags.contains(OwnAddressFlags::MULTIHOMED) {
         ifindex = link_layer::reply_interface(ifindex, route(skb, source_be, client_be));
     }
     to_neighbour(skb, ifindex)

@@ -2,7 +2,7 @@
 //! advertisements and redirects. Also keeps a node without the lease from answering for a floating IP.
 //! See `src/neighbour.rs` for the message format, and `arp.rs` for IPv4.
 
-use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, KEY_V6, OWN_FLOATING_IP, SourceKey};
+use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, KEY_V6, OwnAddressFlags, SourceKey};
 use skep_ebpf_programs::family::Ip;
 use skep_ebpf_programs::headers::ICMPV6;
 use skep_ebpf_programs::neighbour::{
@@ -89,7 +89,7 @@ pub fn from_uplink(skb: &mut Skb) -> Verdict {
     }
     let is_ingress = OWN_ADDRESSES
         .read(target)
-        .is_some_and(|own| own.flags & OWN_FLOATING_IP != 0);
+        .is_some_and(|own| own.flags.contains(OwnAddressFlags::FLOATING_IP));
     if is_ingress && lease_end_ns(target) <= now_ns() {
         return Verdict::drop(DropReason::FloatingIpArp);
     }

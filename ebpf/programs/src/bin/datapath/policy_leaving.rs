@@ -2,7 +2,7 @@
 //! egress rules. This file adds the limits on published ports, and the marks for the node's firewall.
 
 use skep_ebpf_common::{
-    CONFINED_MARK, DropReason, OWN_DEDICATED, PolicyFlags, PublishedKey, REPLY_ONLY_MARK,
+    CONFINED_MARK, DropReason, OwnAddressFlags, PolicyFlags, PublishedKey, REPLY_ONLY_MARK,
 };
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::policy_decision::{Decision, LocalEnds};
@@ -93,7 +93,7 @@ fn port_restriction<A: Family>(
     };
     if OWN_ADDRESSES
         .read(key.address)
-        .is_none_or(|own| own.flags & OWN_DEDICATED == 0)
+        .is_none_or(|own| !own.flags.contains(OwnAddressFlags::DEDICATED))
     {
         key.address = Default::default();
     }

@@ -4,8 +4,8 @@
 
 use aya_ebpf::bindings::BPF_EXIST;
 use skep_ebpf_common::{
-    ADDRESS_LIFETIME_NS, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason, ORIGIN_UPLINK, OWN_DEDICATED,
-    OWN_FLOATING_IP, PublishedFlags, UNFILTERED_MARK,
+    ADDRESS_LIFETIME_NS, DSR_PROBE_LENGTH, DSR_PROBE_MAGIC, DropReason, ORIGIN_UPLINK, OwnAddressFlags,
+    PublishedFlags, UNFILTERED_MARK,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_UNFRAGMENTED, Headers, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -62,19 +62,19 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
         return Verdict::PASS;
     };
-    let floating_ip = own.flags & OWN_FLOATING_IP;
-    if floating_ip == 0 && is_probe(&scratch.packet.headers) && capture_dsr_probe(skb) == Verdict::PASS {
+    let is_floating_ip = own.flags.contains(OwnAddressFlags::FLOATING_IP);
+    if !is_floating_ip && is_probe(&scratch.packet.headers) && capture_dsr_probe(skb) == Verdict::PASS {
         return Verdict::PASS;
     }
     // Drop invalid packets, as the node's stack would.
     if let Some(reason) = invalid_reason(&scratch.packet.headers) {
         return Verdict::drop(reason);
     }
-    if floating_ip == 0 && liveness_echo::is_candidate(&scratch.packet.headers) {
+    if !is_floating_ip && liveness_echo::is_candidate(&scratch.packet.headers) {
         return liveness_echo::reflect(skb, &scratch.packet.headers);
     }
-    scratch.mesh.set_floating_ip(floating_ip != 0);
-    scratch.port.dedicated = own.flags & OWN_DEDICATED;
+    scratch.mesh.set_floating_ip(is_floating_ip);
+    scratch.port.dedicated = (own.flags & OwnAddressFlags::DEDICATED).bits();
     scratch.reply.return_path = ReturnPath::Plain;
     // The ports of a later fragment must be looked up in `FRAGMENTS`. For packets from outside, that map's
     // key has the network 0. The real network cannot be used, because it follows from the destination port,
@@ -92,7 +92,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
     }
     // An allow list does not apply to the replies to a task's own datagrams.
-    if is_published && floating_ip == 0 && scratch.packet.headers.protocol == UDP {
+    if is_published && !is_floating_ip && scratch.packet.headers.protocol == UDP {
         let verdict = source_ports::from_peer(skb, scratch);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -110,13 +110,13 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     if !is_published
         || scratch.port.published.flags.contains(PublishedFlags::HOST)
-        || (floating_ip == 0 && migration_passthrough::is_passed(&scratch.port, &scratch.packet.headers))
+        || (!is_floating_ip && migration_passthrough::is_passed(&scratch.port, &scratch.packet.headers))
         || ipsec::is_decrypted(skb, &scratch.packet.headers) != 0
     {
         if form == FORM_FIRST_FRAGMENT {
             flows::remove_fragment_entry(&mut scratch.packet);
         }
-        return if floating_ip == 0 {
+        return if !is_floating_ip {
             Verdict::PASS
         } else {
             not_published(skb, scratch)
@@ -178,7 +178,7 @@ fn capture_dsr_probe(skb: &Skb) -> Verdict {
 fn is_own<A: Family>(address_be: A) -> bool {
     OWN_ADDRESSES
         .read(address_be.address())
-        .is_some_and(|own| own.flags & OWN_FLOATING_IP == 0)
+        .is_some_and(|own| !own.flags.contains(OwnAddressFlags::FLOATING_IP))
 }
 
 /// Handles a packet to an unpublished port of a floating IP. Every node responds to pings. The floating IP's
