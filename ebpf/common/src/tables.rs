@@ -141,17 +141,23 @@ pub struct SourceValue {
     pub policy: PolicyFlags,
 }
 
-/// `NetworkValue::flags`: the network has no external connectivity.
-pub const NETWORK_INTERNAL: u32 = 1;
-/// `NetworkValue::flags`: this is an ingress network, on which tasks receive routing mesh flows. It carries
-/// no packets between tasks.
-pub const NETWORK_INGRESS: u32 = 2;
-/// `NetworkValue::flags`: the network has several subnets. An address outside `subnet` belongs to the network
-/// if `ENDPOINTS` lists the address.
-pub const NETWORK_SUBNETS: u32 = 4;
-
-/// `NetworkValue::flags`: packets between nodes must use the encrypted tunnel.
-pub const NETWORK_ENCRYPTED: u32 = 8;
+bitflags::bitflags! {
+    /// The properties of a network.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct NetworkFlags: u32 {
+        /// The network has no external connectivity.
+        const INTERNAL = 1;
+        /// This is an ingress network, on which tasks receive routing mesh flows. It carries no packets
+        /// between tasks.
+        const INGRESS = 2;
+        /// The network has several subnets. An address outside `subnet` belongs to the network if `ENDPOINTS`
+        /// lists the address.
+        const SUBNETS = 4;
+        /// Packets between nodes must use the encrypted tunnel.
+        const ENCRYPTED = 8;
+    }
+}
 
 /// The value of `NETWORKS`. The key is the VNI, with [`KEY_V6`] for IPv6.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -161,7 +167,7 @@ pub struct NetworkValue {
     pub mask: Address,
     pub gateway: Address,
     pub mtu: u32,
-    pub flags: u32,
+    pub flags: NetworkFlags,
 }
 
 /// The key of `ENDPOINTS`, which lists the container addresses and VIPs of each network.
@@ -184,14 +190,14 @@ bitflags::bitflags! {
     pub struct EndpointFlags: u32 {
         /// The endpoint is a backend of its VIP, and accepts new flows.
         const SERVING = 1;
-        /// The endpoint's network has the flag [`NETWORK_ENCRYPTED`].
+        /// The endpoint's network has the flag [`NetworkFlags::ENCRYPTED`].
         const ENCRYPTED = 2;
         /// Network policy applies to the endpoint, so its traffic is checked and tracked.
         const POLICY = 4;
         /// The endpoint's container is on this node and lacks `NET_ADMIN`. It cannot forward a packet that is
         /// addressed to it.
         const LEAF = 8;
-        /// The endpoint's network has the flag [`NETWORK_INGRESS`].
+        /// The endpoint's network has the flag [`NetworkFlags::INGRESS`].
         const INGRESS = 16;
     }
 }

@@ -8,10 +8,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_VIP, EndpointFlags, EndpointKey,
-    EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NETWORK_ENCRYPTED, NETWORK_INGRESS,
-    NETWORK_INTERNAL, NETWORK_SUBNETS, NetworkValue, NodeValue, OwnAddressFlags, OwnAddressValue,
-    PolicyFlags, Ports, PublishedKey, Receivers, RouterValue, RuleKey, SourceKey, SourcePortKey, SourceValue,
-    UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
+    EndpointValue, HostAliasValue, InterfaceValue, KEY_V6, NetworkFlags, NetworkValue, NodeValue,
+    OwnAddressFlags, OwnAddressValue, PolicyFlags, Ports, PublishedKey, Receivers, RouterValue, RuleKey,
+    SourceKey, SourcePortKey, SourceValue, UNREACHABLE_NODE, UplinkValue, Workload, with_maps,
 };
 
 use crate::core::multicast;
@@ -319,7 +318,7 @@ const UNKNOWN_NETWORK: NetworkValue = NetworkValue {
     },
     gateway: Address { words_be: [0; 4] },
     mtu: 0,
-    flags: NETWORK_INTERNAL | NETWORK_ENCRYPTED,
+    flags: NetworkFlags::INTERNAL.union(NetworkFlags::ENCRYPTED),
 };
 
 /// Returns the flags that follow from the endpoint's network. An unknown network counts as encrypted, so that
@@ -327,8 +326,8 @@ const UNKNOWN_NETWORK: NetworkValue = NetworkValue {
 fn network_flags(contents: &Contents, vni: u32, address: IpAddr) -> EndpointFlags {
     let network = contents.networks.get(&(vni | key_bit(address)));
     let flags = network.unwrap_or(&UNKNOWN_NETWORK).flags;
-    flag_if(flags & NETWORK_ENCRYPTED != 0, EndpointFlags::ENCRYPTED)
-        | flag_if(flags & NETWORK_INGRESS != 0, EndpointFlags::INGRESS)
+    flag_if(flags.contains(NetworkFlags::ENCRYPTED), EndpointFlags::ENCRYPTED)
+        | flag_if(flags.contains(NetworkFlags::INGRESS), EndpointFlags::INGRESS)
 }
 
 /// Returns `flag` if `condition` holds, and no flag otherwise.
@@ -376,10 +375,10 @@ fn network(entry: &NetworkEntry) -> NetworkValue {
         mask: mask(entry.subnet),
         gateway: address(entry.gateway),
         mtu: entry.mtu,
-        flags: flag_if(entry.internal, NETWORK_INTERNAL)
-            | flag_if(entry.ingress, NETWORK_INGRESS)
-            | flag_if(!entry.more_subnets.is_empty(), NETWORK_SUBNETS)
-            | flag_if(entry.encrypted, NETWORK_ENCRYPTED),
+        flags: flag_if(entry.internal, NetworkFlags::INTERNAL)
+            | flag_if(entry.ingress, NetworkFlags::INGRESS)
+            | flag_if(!entry.more_subnets.is_empty(), NetworkFlags::SUBNETS)
+            | flag_if(entry.encrypted, NetworkFlags::ENCRYPTED),
     }
 }
 

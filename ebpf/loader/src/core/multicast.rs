@@ -6,7 +6,7 @@ use std::iter::once;
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
-    Address, EndpointKey, InterfaceValue, KEY_V6, MAX_RECEIVERS, NETWORK_INGRESS, NetworkValue, Receivers,
+    Address, EndpointKey, InterfaceValue, KEY_V6, MAX_RECEIVERS, NetworkFlags, NetworkValue, Receivers,
 };
 
 use crate::tables::NetworkEntry;
@@ -25,7 +25,7 @@ pub fn receivers(
         let network = interface.network | (key & KEY_V6);
         if networks
             .get(&network)
-            .is_none_or(|settings| settings.flags & NETWORK_INGRESS != 0)
+            .is_none_or(|settings| settings.flags.contains(NetworkFlags::INGRESS))
         {
             continue;
         }
@@ -76,7 +76,7 @@ mod tests {
     fn each_known_network_but_ingress_has_a_list_for_each_family() {
         let plain = NetworkValue::default();
         let ingress = NetworkValue {
-            flags: NETWORK_INGRESS,
+            flags: NetworkFlags::INGRESS,
             ..plain
         };
         let networks = BTreeMap::from([(4096, ingress), (4097, plain), (4097 | KEY_V6, plain)]);

@@ -4,8 +4,8 @@
 //! containers. `multicast.rs` handles broadcast and multicast.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_VIP, EndpointFlags, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
-    NETWORK_SUBNETS, NetworkValue, OwnAddressFlags, PolicyFlags, Setting, SourceKey,
+    Address, DropReason, ENDPOINT_VIP, EndpointFlags, NetworkFlags, NetworkValue, OwnAddressFlags,
+    PolicyFlags, Setting, SourceKey,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, Headers, TCP, UDP};
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -176,7 +176,7 @@ fn find_source<A: Family>(
 fn enter<A: Family>(network: &mut NetworkScratch<A>, headers: &Headers<A>, settings: &NetworkValue) {
     network.mtu = settings.mtu;
     network.flags = settings.flags;
-    network.encrypted = settings.flags & NETWORK_ENCRYPTED;
+    network.encrypted = (settings.flags & NetworkFlags::ENCRYPTED).bits();
     network.gateway_be = A::of(&settings.gateway);
     network.inside = u32::from(headers.destination_be.is_inside(settings));
 }
@@ -186,7 +186,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     let flags = scratch.network.flags;
     let destination_be = scratch.packet.headers.destination_be;
     let inside = scratch.network.inside != 0;
-    if flags & NETWORK_INGRESS != 0 {
+    if flags.contains(NetworkFlags::INGRESS) {
         let source_be = scratch.packet.headers.tuple.source_be;
         let verdict = mesh::reply(skb, scratch, source_be);
         if verdict != Verdict::UNDECIDED {
@@ -207,10 +207,10 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     let inside = inside
         || destination_be.address().is_link_local()
-        || flags & NETWORK_SUBNETS != 0 && has_endpoint(scratch.network.vni, destination_be);
+        || flags.contains(NetworkFlags::SUBNETS) && has_endpoint(scratch.network.vni, destination_be);
     if inside && destination_be != scratch.network.gateway_be {
         // All tasks with a published port share the ingress network, whatever their own networks are.
-        if flags & NETWORK_INGRESS != 0 {
+        if flags.contains(NetworkFlags::INGRESS) {
             return Verdict::refuse(DropReason::IngressNetwork);
         }
         return to_neighbour(skb, scratch);
@@ -221,7 +221,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
             return verdict;
         }
     }
-    if flags & NETWORK_INTERNAL != 0 {
+    if flags.contains(NetworkFlags::INTERNAL) {
         return Verdict::drop(DropReason::InternalNetwork);
     }
     if node_ports::is_target(&scratch.packet.headers) {

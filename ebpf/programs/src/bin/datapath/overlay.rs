@@ -7,7 +7,7 @@ use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
     Address, DropReason, ETHERTYPE_ROUTES, ETHERTYPE_TEST, EndpointFlags, MESH_DEDICATED, MESH_FLOATING_IP,
-    MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED, ORIGIN_HOST,
+    MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NetworkFlags, ORIGIN_HOST,
     ORIGIN_UPLINK, OUTER_SAVED, is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
@@ -181,7 +181,7 @@ fn from_network<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32) -
 fn unknown_endpoint_reason<A: Family>(network: &NetworkScratch<A>) -> DropReason {
     match NETWORKS.read(network.vni | A::KEY_BIT) {
         None => DropReason::UnknownNetwork,
-        Some(settings) if (settings.flags & NETWORK_ENCRYPTED != 0) != (network.encrypted != 0) => {
+        Some(settings) if settings.flags.contains(NetworkFlags::ENCRYPTED) != (network.encrypted != 0) => {
             DropReason::EncryptionMismatch
         }
         Some(_) => DropReason::NoSuchEndpoint,

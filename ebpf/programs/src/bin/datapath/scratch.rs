@@ -9,8 +9,8 @@ use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
-    Announcement, DirectPathValue, EgressKey, FlowFlags, FlowKey, FlowValue, FragmentKey, PolicyFlags,
-    PublishedValue, QueryKey, Row, RuleKey, Sample, ViolationKey, Workload,
+    Announcement, DirectPathValue, EgressKey, FlowFlags, FlowKey, FlowValue, FragmentKey, NetworkFlags,
+    PolicyFlags, PublishedValue, QueryKey, Row, RuleKey, Sample, ViolationKey, Workload,
 };
 use skep_ebpf_programs::flood_detection::LocalHandshakes;
 use skep_ebpf_programs::flow_history::RecentKinds;
@@ -84,9 +84,9 @@ pub struct NetworkScratch<A> {
     pub encrypted: u32,
     /// The network's MTU, or the path MTU to the packet's next node if that is lower.
     pub mtu: u32,
-    /// For a container's packet: the network's `NETWORK_` bits, its gateway, and whether the destination is
-    /// in its subnet.
-    pub flags: u32,
+    /// For a container's packet: the network's flags, its gateway, and whether the destination is in its
+    /// subnet.
+    pub flags: NetworkFlags,
     pub gateway_be: A,
     pub inside: u32,
 }
