@@ -1,28 +1,34 @@
 //! Map entries that describe the interfaces through which clients reach the node, and the VXLAN packets that
 //! arrive on them.
 
-/// Uplink flag: packets arrive without an Ethernet header, as on tun, WireGuard and PPP devices.
-pub const UPLINK_RAW_IP: u16 = 1;
-/// The interface is a bridge. Its program handles only ARP and IPv6 neighbour solicitations.
-pub const UPLINK_BRIDGE: u16 = 2;
-/// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC address,
-/// and for those of the macvlan uplinks above the bridge.
-pub const UPLINK_BRIDGE_PORT: u16 = 4;
-/// Uplink flag: other nodes are not expected on this interface, so packets with their source addresses get no
-/// special trust.
-pub const UPLINK_SECONDARY: u16 = 8;
-/// A default route leads out of this interface.
-pub const UPLINK_DEFAULT_ROUTE: u16 = 16;
+bitflags::bitflags! {
+    /// The properties of an uplink.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct UplinkFlags: u16 {
+        /// Packets arrive without an Ethernet header, as on tun, WireGuard and PPP devices.
+        const RAW_IP = 1;
+        /// The interface is a bridge. Its program handles only ARP and IPv6 neighbour solicitations.
+        const BRIDGE = 2;
+        /// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC
+        /// address, and for those of the macvlan uplinks above the bridge.
+        const BRIDGE_PORT = 4;
+        /// Other nodes are not expected on this interface, so packets with their source addresses get no
+        /// special trust.
+        const SECONDARY = 8;
+        /// A default route leads out of this interface.
+        const DEFAULT_ROUTE = 16;
+    }
+}
 
 /// A value of the map `UPLINKS`, whose key is the interface index or a [`macvlan_key`]. An interface without
 /// an entry has no flags.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct UplinkValue {
-    /// `UPLINK_` bits.
-    pub flags: u16,
-    /// The bridge's MAC address. It is set only with [`UPLINK_BRIDGE_PORT`]. The entry of a [`macvlan_key`]
-    /// has the macvlan's address here.
+    pub flags: UplinkFlags,
+    /// The bridge's MAC address. It is set only with [`UplinkFlags::BRIDGE_PORT`]. The entry of a
+    /// [`macvlan_key`] has the macvlan's address here.
     pub bridge_mac: [u8; 6],
 }
 

@@ -3,11 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use skep_ebpf_common::{
-    UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY, UplinkValue,
-    macvlan_key,
-};
+use skep_ebpf_common::{UplinkFlags, UplinkValue, macvlan_key};
 
+use crate::core::map_contents::flag_if;
 use crate::tables::{Tables, UplinkEntry, UplinkKind};
 
 /// Returns the contents of the `UPLINKS` map.
@@ -16,7 +14,8 @@ pub fn map_entries(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
     for uplink in &tables.uplinks {
         if let UplinkKind::Bridge { macvlans, .. } = &uplink.kind {
             for &bridge_mac in macvlans {
-                entries.insert(macvlan_key(bridge_mac), UplinkValue { flags: 0, bridge_mac });
+                let flags = UplinkFlags::empty();
+                entries.insert(macvlan_key(bridge_mac), UplinkValue { flags, bridge_mac });
             }
         }
     }
@@ -34,23 +33,21 @@ pub fn uplinks(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
 }
 
 fn values(uplink: &UplinkEntry) -> Vec<(u32, UplinkValue)> {
-    let secondary = if uplink.is_secondary { UPLINK_SECONDARY } else { 0 };
-    let default_route = if uplink.has_default_route {
-        UPLINK_DEFAULT_ROUTE
-    } else {
-        0
-    };
-    let value = |kind: u16, bridge_mac| UplinkValue {
+    let secondary = flag_if(uplink.is_secondary, UplinkFlags::SECONDARY);
+    let default_route = flag_if(uplink.has_default_route, UplinkFlags::DEFAULT_ROUTE);
+    let value = |kind: UplinkFlags, bridge_mac| UplinkValue {
         flags: kind | secondary | default_route,
         bridge_mac,
     };
     let uplink_entry = |kind| (uplink.ifindex, value(kind, [0; 6]));
     match &uplink.kind {
-        UplinkKind::Ethernet => vec![uplink_entry(0)],
-        UplinkKind::RawIp => vec![uplink_entry(UPLINK_RAW_IP)],
+        UplinkKind::Ethernet => vec![uplink_entry(UplinkFlags::empty())],
+        UplinkKind::RawIp => vec![uplink_entry(UplinkFlags::RAW_IP)],
         UplinkKind::Bridge { mac, ports, .. } => {
-            let ports = ports.iter().map(|port| (*port, value(UPLINK_BRIDGE_PORT, *mac)));
-            ports.chain([uplink_entry(UPLINK_BRIDGE)]).collect()
+            let ports = ports
+                .iter()
+                .map(|port| (*port, value(UplinkFlags::BRIDGE_PORT, *mac)));
+            ports.chain([uplink_entry(UplinkFlags::BRIDGE)]).collect()
         }
         UplinkKind::Unattached => Vec::new(),
     }

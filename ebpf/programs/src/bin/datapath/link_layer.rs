@@ -7,10 +7,7 @@
 //! they must still reach the other ports.
 
 use aya_ebpf::bindings::__sk_buff;
-use skep_ebpf_common::{
-    UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY, mac_key,
-    macvlan_key,
-};
+use skep_ebpf_common::{UplinkFlags, mac_key, macvlan_key};
 use skep_ebpf_programs::headers::ETHERTYPE_ARP;
 use skep_ebpf_programs::packet::Packet;
 
@@ -21,8 +18,8 @@ use crate::skb::Skb;
 /// The value that [`normalize`] returns if the program must pass the packet on without handling it.
 pub const IGNORE: u32 = u32::MAX;
 
-/// Makes the packet look like a frame from a plain Ethernet interface. Returns the interface's `UPLINK_`
-/// bits, or [`IGNORE`]. This is a global function: see `global_functions.rs`.
+/// Makes the packet look like a frame from a plain Ethernet interface. Returns the bits of the interface's
+/// [`UplinkFlags`], or [`IGNORE`]. This is a global function: see `global_functions.rs`.
 #[unsafe(export_name = "link_layer_normalize")]
 #[inline(never)]
 pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
@@ -34,13 +31,14 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
     let Some(uplink) = UPLINKS.read(skb.ifindex()) else {
         return 0;
     };
-    let is_bridged = uplink.flags & (UPLINK_BRIDGE | UPLINK_BRIDGE_PORT) != 0;
+    let bridged = UplinkFlags::BRIDGE | UplinkFlags::BRIDGE_PORT;
+    let is_bridged = uplink.flags.intersects(bridged);
     let is_discovery =
         skb.ethertype() == ETHERTYPE_ARP || (is_bridged && skb.is_ipv6() && is_solicitation(skb));
-    if uplink.flags & UPLINK_BRIDGE != 0 && !is_discovery {
+    if uplink.flags.contains(UplinkFlags::BRIDGE) && !is_discovery {
         return IGNORE;
     }
-    if uplink.flags & UPLINK_BRIDGE_PORT != 0 {
+    if uplink.flags.contains(UplinkFlags::BRIDGE_PORT) {
         if is_discovery
             || !skb
                 .load::<6>(0)
@@ -50,10 +48,10 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
         }
         skb.set_for_this_host();
     }
-    if uplink.flags & UPLINK_RAW_IP != 0 && skb.push_ethernet().is_err() {
+    if uplink.flags.contains(UplinkFlags::RAW_IP) && skb.push_ethernet().is_err() {
         return IGNORE;
     }
-    u32::from(uplink.flags)
+    u32::from(uplink.flags.bits())
 }
 
 #[inline(always)]
@@ -67,7 +65,7 @@ fn is_macvlan(mac: [u8; 6]) -> bool {
 pub fn is_secondary(ifindex: u32) -> bool {
     UPLINKS
         .read(ifindex)
-        .is_some_and(|uplink| uplink.flags & UPLINK_SECONDARY != 0)
+        .is_some_and(|uplink| uplink.flags.contains(UplinkFlags::SECONDARY))
 }
 
 /// Chooses the interface for a reply. `owner` is the interface with the dialed address. `routed` is the
@@ -79,7 +77,7 @@ pub fn is_secondary(ifindex: u32) -> bool {
 #[inline(never)]
 pub fn reply_interface(owner: u32, routed: u32) -> u32 {
     match (UPLINKS.read(owner), UPLINKS.read(routed)) {
-        (Some(one), Some(other)) if one.flags & other.flags & UPLINK_DEFAULT_ROUTE == 0 => routed,
+        (Some(one), Some(other)) if !(one.flags & other.flags).contains(UplinkFlags::DEFAULT_ROUTE) => routed,
         _ => owner,
     }
 }

@@ -65,7 +65,7 @@ use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{
-    Address, CONTAINER_V6, DropReason, HOST_V6, OVERLAY_V6, Setting, UPLINK_SECONDARY, UPLINK_V6,
+    Address, CONTAINER_V6, DropReason, HOST_V6, OVERLAY_V6, Setting, UPLINK_V6, UplinkFlags,
 };
 use skep_ebpf_programs::verdict::Verdict;
 
@@ -159,7 +159,7 @@ pub fn from_uplink(context: TcContext) -> i32 {
     }
     if fast_path::is_vxlan(&context) {
         let mut verdict = Verdict::PASS;
-        if flags & u32::from(UPLINK_SECONDARY) == 0 && fast_path::accepts(&context) {
+        if flags & u32::from(UplinkFlags::SECONDARY.bits()) == 0 && fast_path::accepts(&context) {
             verdict = fast_path::decapsulate(&context);
         }
         // A packet for another address needs the usual checks, because the stack may route it to a container.
