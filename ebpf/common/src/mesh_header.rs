@@ -9,14 +9,21 @@ pub const MESH_REPLY: u8 = 2;
 /// deliver it to a task.
 pub const MESH_MISS: u8 = 3;
 
-/// `MeshHeader::flags`: a floating IP was dialed.
-pub const MESH_FLOATING_IP: u8 = 1;
-/// `MeshHeader::flags`: the dialed address is a dedicated floating IP, which serves only the ports that are
-/// published on it explicitly.
-pub const MESH_DEDICATED: u8 = 2;
-/// `MeshHeader::flags`: the port's tasks or the nodes' health changed recently. The packet's flow may
-/// therefore be on another node, even if the receiver has no route to the flow yet.
-pub const MESH_UNSETTLED: u8 = 4;
+bitflags::bitflags! {
+    /// What the entry node knows about a client's packet.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct MeshFlags: u8 {
+        /// A floating IP was dialed.
+        const FLOATING_IP = 1;
+        /// The dialed address is a dedicated floating IP, which serves only the ports that are published on
+        /// it explicitly.
+        const DEDICATED = 2;
+        /// The port's tasks or the nodes' health changed recently. The packet's flow may therefore be on
+        /// another node, even if the receiver has no route to the flow yet.
+        const UNSETTLED = 4;
+    }
+}
 
 /// The progress of the entry node's search for the node that has a flow. The cursor travels with the packet.
 /// Other nodes return it unchanged, so the entry node needs no state.
@@ -37,7 +44,7 @@ pub struct MeshHeader {
     pub kind: u8,
     /// The number of hops since the packet last left the entry node.
     pub hop: u8,
-    pub flags: u8,
+    pub flags: MeshFlags,
     pub cursor: Cursor,
     /// The index of the entry node. In a reply, it is the index of the task's node.
     pub node: u32,
@@ -65,9 +72,10 @@ impl MeshHeader {
     pub const fn macs(self) -> ([u8; 6], [u8; 6]) {
         let [high, low] = self.cursor.version.to_be_bytes();
         let position = (self.cursor.phase << 4) | self.cursor.column;
+        let flags = self.flags.bits();
         let n = self.node.to_be_bytes();
         (
-            [0x02, 0x53 ^ high, 0x4b ^ low, self.kind, self.hop, self.flags],
+            [0x02, 0x53 ^ high, 0x4b ^ low, self.kind, self.hop, flags],
             [0x02, 0x53 ^ position, n[0], n[1], n[2], n[3]],
         )
     }
@@ -81,7 +89,7 @@ impl MeshHeader {
         Some(Self {
             kind: destination[3],
             hop: destination[4],
-            flags: destination[5],
+            flags: MeshFlags::from_bits_retain(destination[5]),
             cursor: Cursor {
                 version: u16::from_be_bytes([destination[1] ^ 0x53, destination[2] ^ 0x4b]),
                 phase: position >> 4,
@@ -101,7 +109,7 @@ mod tests {
         let header = MeshHeader {
             kind: MESH_FORWARD,
             hop: 2,
-            flags: MESH_FLOATING_IP,
+            flags: MeshFlags::FLOATING_IP,
             cursor: Cursor {
                 version: 0xfe07,
                 phase: 8,

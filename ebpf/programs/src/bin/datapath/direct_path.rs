@@ -150,7 +150,7 @@ fn has_implied_header(frame: &Frame, remote: u32) -> bool {
     }
     header.kind == MESH_FORWARD
         && header.hop == 1
-        && header.flags == 0
+        && header.flags.is_empty()
         && header.cursor.phase == phase::FIRST
         && header.cursor.column == 0
         && destination_be == setting(Setting::OwnUnderlay)

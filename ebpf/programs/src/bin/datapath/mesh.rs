@@ -5,8 +5,8 @@
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
     Address, DropReason, EndpointFlags, FLOW_MESH, FlowFlags, FlowValue, GATEWAY_MAC, HOLDER_TTL_S,
-    MESH_DEDICATED, MESH_FLOATING_IP, MESH_FORWARD, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST,
-    ORIGIN_UPLINK, OUTER_LEAF_ONLY, OwnAddressFlags, PublishedFlags, PublishedKey, PublishedValue,
+    MESH_FORWARD, MESH_MISS, MeshFlags, MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_LEAF_ONLY,
+    OwnAddressFlags, PublishedFlags, PublishedKey, PublishedValue,
 };
 use skep_ebpf_programs::headers::{Headers, TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
@@ -153,15 +153,14 @@ fn forward_to_node<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdic
     } else {
         mesh_vni_forwarded()
     };
-    let flag = |set: bool, flag: u8| if set { flag } else { 0 };
+    let flag = |set: bool, flag| if set { flag } else { MeshFlags::empty() };
+    let is_floating_ip = scratch.mesh.flow_flags().contains(FlowFlags::FLOATING_IP);
     let header = MeshHeader {
         kind,
         hop: scratch.mesh.state.hop,
-        flags: flag(
-            scratch.mesh.flow_flags().contains(FlowFlags::FLOATING_IP),
-            MESH_FLOATING_IP,
-        ) | flag(scratch.port.dedicated != 0, MESH_DEDICATED)
-            | flag(scratch.mesh.state.unsettled, MESH_UNSETTLED),
+        flags: flag(is_floating_ip, MeshFlags::FLOATING_IP)
+            | flag(scratch.port.dedicated != 0, MeshFlags::DEDICATED)
+            | flag(scratch.mesh.state.unsettled, MeshFlags::UNSETTLED),
         cursor: scratch.mesh.state.cursor,
         node: scratch.mesh.entry,
     };

@@ -6,9 +6,9 @@
 use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
-    Address, DropReason, ETHERTYPE_ROUTES, ETHERTYPE_TEST, EndpointFlags, MESH_DEDICATED, MESH_FLOATING_IP,
-    MESH_FORWARD, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NetworkFlags, ORIGIN_HOST,
-    ORIGIN_UPLINK, OUTER_SAVED, is_tunnel_address,
+    Address, DropReason, ETHERTYPE_ROUTES, ETHERTYPE_TEST, EndpointFlags, MESH_FORWARD, MESH_MISS,
+    MESH_REPLY, MeshFlags, MeshHeader, NetworkFlags, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED,
+    is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
 use skep_ebpf_programs::invalid_packets::invalid_reason;
@@ -219,12 +219,12 @@ fn from_mesh<A: Family>(
         cursor: header.cursor,
         action,
         hop,
-        unsettled: header.flags & MESH_UNSETTLED != 0,
+        unsettled: header.flags.contains(MeshFlags::UNSETTLED),
     };
     scratch.reply.return_path = ReturnPath::Mesh;
-    let is_floating_ip = header.flags & MESH_FLOATING_IP != 0;
+    let is_floating_ip = header.flags.contains(MeshFlags::FLOATING_IP);
     scratch.mesh.set_floating_ip(is_floating_ip);
-    scratch.port.dedicated = u32::from(header.flags & MESH_DEDICATED);
+    scratch.port.dedicated = u32::from((header.flags & MeshFlags::DEDICATED).bits());
     let from_host = scratch.packet.headers.tuple.destination_be.is_host_placeholder();
     scratch.mesh.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
     scratch.network.vni = 0;
