@@ -48,20 +48,27 @@ pub struct OuterHeader {
     /// Outer source address, host order.
     pub remote: u32,
     pub vni: u32,
-    /// The packet's `OUTER_` bits.
-    pub flags: u32,
+    pub flags: OuterFlags,
     /// One of the `TUNNEL_GSO_` values, or 0 until this CPU has decapsulated a packet. It persists between
     /// packets.
     pub tunnel_gso: u32,
-    /// The packet's bytes before the inner IP header. They are set only with [`OUTER_SAVED`].
+    /// The packet's bytes before the inner IP header. They are set only with [`OuterFlags::SAVED`].
     pub headers: [u8; 64],
 }
 
-/// `OuterHeader::flags`: the packet may still have its tunnel offload flags, so only the VXLAN device can
-/// prepare it for a refusal or for another node.
-pub const OUTER_SAVED: u32 = 1;
-/// `OuterHeader::flags`: the same applies to a task without [`crate::EndpointFlags::LEAF`].
-pub const OUTER_LEAF_ONLY: u32 = 2;
+bitflags::bitflags! {
+    /// The limits on what may happen to a decapsulated packet.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    #[repr(transparent)]
+    pub struct OuterFlags: u32 {
+        /// The packet may still have its tunnel offload flags, so only the VXLAN device can prepare it for a
+        /// refusal or for another node.
+        const SAVED = 1;
+        /// The same applies to a task without [`crate::EndpointFlags::LEAF`].
+        const LEAF_ONLY = 2;
+    }
+}
+
 /// `OuterHeader::tunnel_gso`: decapsulation clears the tunnel offload flags of a GSO packet.
 pub const TUNNEL_GSO_CLEARED: u32 = 1;
 /// `OuterHeader::tunnel_gso`: the kernel is too old to clear them.

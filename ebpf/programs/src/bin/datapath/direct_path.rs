@@ -16,8 +16,8 @@ use aya_ebpf::maps::lpm_trie::Key;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{
     Address, AllowedKey, DIRECT_TEST_MAGIC, DIRECT_TEST_OFFSET, DIRECT_TEST_TTL, DirectTraffic, DropReason,
-    ETHERTYPE_DIRECT_TEST, GATEWAY_MAC, MESH_FORWARD, MESH_REPLY, MeshHeader, OVERLAY, OVERLAY_V6, Setting,
-    mac_key,
+    ETHERTYPE_DIRECT_TEST, GATEWAY_MAC, MESH_FORWARD, MESH_REPLY, MeshHeader, OVERLAY, OVERLAY_V6,
+    OuterFlags, Setting, mac_key,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 use skep_ebpf_programs::mesh::flow_search::phase;
@@ -221,7 +221,7 @@ fn infer_headers<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
     let outer = unsafe { &mut *outer };
     outer.remote = u32::from_be(sender.underlay_be);
     outer.vni = vni;
-    outer.flags = 0;
+    outer.flags = OuterFlags::empty();
     outer.is_set = 1;
     Verdict::TO_OVERLAY
 }

@@ -15,8 +15,8 @@
 use aya_ebpf::helpers::{bpf_get_hash_recalc, bpf_ktime_get_coarse_ns};
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{
-    Address, BULK_SLOTS, DropReason, EndpointFlags, MESH_FORWARD, MESH_REPLY, OUTER_LEAF_ONLY, OUTER_SAVED,
-    OVERLAY, OuterHeader, Setting, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
+    Address, BULK_SLOTS, DropReason, EndpointFlags, MESH_FORWARD, MESH_REPLY, OVERLAY, OuterFlags,
+    OuterHeader, Setting, TUNNEL_GSO_CLEARED, TUNNEL_GSO_KEPT,
 };
 use skep_ebpf_programs::checksum::finish;
 use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
@@ -231,13 +231,13 @@ pub fn decapsulate(context: &TcContext) -> Verdict {
         return Verdict::drop(DropReason::RewriteFailed);
     }
     buffer.flags = if !is_for_task {
-        0
+        OuterFlags::empty()
     } else if buffer.tunnel_gso == TUNNEL_GSO_KEPT {
-        OUTER_SAVED | OUTER_LEAF_ONLY
+        OuterFlags::SAVED | OuterFlags::LEAF_ONLY
     } else if skb.segment_size() == 0 {
-        OUTER_SAVED
+        OuterFlags::SAVED
     } else {
-        0
+        OuterFlags::empty()
     };
     buffer.remote = remote;
     buffer.vni = vni;
@@ -262,8 +262,8 @@ fn pop_headers(skb: &mut Skb, buffer: &mut OuterHeader) -> Result<(), AccessErro
     Ok(())
 }
 
-/// Undoes [`decapsulate`] for a packet with [`OUTER_SAVED`], and passes the packet to the VXLAN device. Only
-/// its MAC addresses may have changed.
+/// Undoes [`decapsulate`] for a packet with [`OuterFlags::SAVED`], and passes the packet to the VXLAN device.
+/// Only its MAC addresses may have changed.
 #[inline(never)]
 pub fn restore(skb: &mut Skb) -> Verdict {
     match OUTER_HEADER.get(0) {

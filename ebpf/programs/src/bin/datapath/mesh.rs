@@ -5,8 +5,8 @@
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
     Address, DropReason, EndpointFlags, FLOW_MESH, FlowFlags, FlowValue, GATEWAY_MAC, HOLDER_TTL_S,
-    MESH_FORWARD, MESH_MISS, MeshFlags, MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_LEAF_ONLY,
-    OwnAddressFlags, PublishedFlags, PublishedKey, PublishedValue,
+    MESH_FORWARD, MESH_MISS, MeshFlags, MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK, OuterFlags, OwnAddressFlags,
+    PublishedFlags, PublishedKey, PublishedValue,
 };
 use skep_ebpf_programs::headers::{Headers, TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
@@ -190,7 +190,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if A::KEY_BIT == 0
         && !endpoint.flags.contains(EndpointFlags::LEAF)
         && scratch.reply.return_path == ReturnPath::Mesh
-        && scratch.mesh.outer_flags & OUTER_LEAF_ONLY != 0
+        && scratch.mesh.outer_flags.contains(OuterFlags::LEAF_ONLY)
     {
         return Verdict::TO_DEVICE;
     }

@@ -7,7 +7,7 @@ use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
     Address, DropReason, ETHERTYPE_ROUTES, ETHERTYPE_TEST, EndpointFlags, MESH_FORWARD, MESH_MISS,
-    MESH_REPLY, MeshFlags, MeshHeader, NetworkFlags, ORIGIN_HOST, ORIGIN_UPLINK, OUTER_SAVED,
+    MESH_REPLY, MeshFlags, MeshHeader, NetworkFlags, ORIGIN_HOST, ORIGIN_UPLINK, OuterFlags,
     is_tunnel_address,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
@@ -60,7 +60,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
         let verdict = from_mesh(skb, scratch, &ethernet, vni == mesh_vni(), peer);
         if A::KEY_BIT == 0
-            && scratch.mesh.outer_flags & OUTER_SAVED != 0
+            && scratch.mesh.outer_flags.contains(OuterFlags::SAVED)
             && (verdict == Verdict::TO_DEVICE || verdict == Verdict::TO_TUNNEL || verdict.needs_reply())
         {
             return fast_path::restore(skb);
@@ -83,7 +83,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 fn sender<A: Family>(skb: &Skb, scratch: &mut Scratch<A>, encrypted: bool) -> Option<(u32, u32)> {
     let outer = fast_path::take_outer_header();
     if A::KEY_BIT == 0 {
-        scratch.mesh.outer_flags = outer.map_or(0, |outer| outer.flags);
+        scratch.mesh.outer_flags = outer.map_or(OuterFlags::empty(), |outer| outer.flags);
     }
     if let Some(outer) = outer {
         return Some((ipv4_peer(outer.remote, encrypted)?, outer.vni));

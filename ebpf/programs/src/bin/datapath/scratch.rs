@@ -10,7 +10,7 @@ use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::rendezvous_hash::Ranking;
 use skep_ebpf_common::{
     Announcement, DirectPathValue, EgressKey, FlowFlags, FlowKey, FlowValue, FragmentKey, NetworkFlags,
-    PolicyFlags, PublishedValue, QueryKey, Row, RuleKey, Sample, ViolationKey, Workload,
+    OuterFlags, PolicyFlags, PublishedValue, QueryKey, Row, RuleKey, Sample, ViolationKey, Workload,
 };
 use skep_ebpf_programs::flood_detection::LocalHandshakes;
 use skep_ebpf_programs::flow_history::RecentKinds;
@@ -154,8 +154,8 @@ pub struct MeshScratch {
     pub origin: u32,
     /// The [`FlowFlags`] to store if the packet opens a new flow.
     flow_flags: u32,
-    /// The `OUTER_` bits of an IPv4 packet from another node.
-    pub outer_flags: u32,
+    /// The flags of an IPv4 packet from another node.
+    pub outer_flags: OuterFlags,
     /// The rate limit of flow searches. It persists between packets.
     pub budget: Budget,
 }
