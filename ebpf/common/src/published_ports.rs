@@ -136,8 +136,15 @@ pub struct Row {
     pub tasks: [u16; COLUMNS],
 }
 
-/// `TaskValue::flags`: the task keeps its flows, but gets no new ones.
-pub const TASK_DRAINING: u32 = 1;
+bitflags::bitflags! {
+    /// The state of a task behind a published port.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+    #[repr(transparent)]
+    pub struct TaskFlags: u32 {
+        /// The task keeps its flows, but gets no new ones.
+        const DRAINING = 1;
+    }
+}
 
 /// A record in `TASKS`. That map has one list of tasks for each service and address family. The current tasks
 /// come first, sorted by `task_hash`. They are followed by *retired* records, which describe recent versions
@@ -148,7 +155,7 @@ pub struct TaskValue {
     pub task_hash: u64,
     pub address: Address,
     pub node: u32,
-    pub flags: u32,
+    pub flags: TaskFlags,
     /// The first version of the task list that has this record.
     pub since: u32,
     /// The first version of the task list that no longer has this record; [`TaskValue::CURRENT`] if the

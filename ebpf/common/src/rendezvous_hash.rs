@@ -7,7 +7,7 @@
 //! an earlier version of the task list.
 
 use crate::hash::weight;
-use crate::{COLUMNS, NO_TASK, Row, TASK_DRAINING, TaskValue};
+use crate::{COLUMNS, NO_TASK, Row, TaskFlags, TaskValue};
 
 /// The fields of a task that its rank depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +23,7 @@ impl From<&TaskValue> for Candidate {
         Self {
             task_hash: task.task_hash,
             node: task.node,
-            draining: task.flags & TASK_DRAINING != 0,
+            draining: task.flags.contains(TaskFlags::DRAINING),
         }
     }
 }

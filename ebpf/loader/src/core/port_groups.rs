@@ -6,12 +6,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use skep_ebpf_common::{
-    Address, MAX_PUBLISHED_BY_HOST, PUBLISHED_V6, PublishedFlags, PublishedKey, TASK_DRAINING, TaskValue,
+    Address, MAX_PUBLISHED_BY_HOST, PUBLISHED_V6, PublishedFlags, PublishedKey, TaskFlags, TaskValue,
 };
 
 use crate::core::backend_rows::{self, Candidate};
 use crate::core::local_addresses::placeholders;
-use crate::core::map_contents::address;
+use crate::core::map_contents::{address, flag_if};
 use crate::tables::{PublishedEntry, Tables};
 
 /// Why a port could not be published as requested.
@@ -82,7 +82,7 @@ fn group<'a>(ports: &[KeyedPort<'a>]) -> Option<Group<'a>> {
         task_hash: task.task_hash,
         address: address(task.address),
         node: task.node,
-        flags: if task.draining { TASK_DRAINING } else { 0 },
+        flags: flag_if(task.draining, TaskFlags::DRAINING),
         since: 0,
         until: TaskValue::CURRENT,
     });

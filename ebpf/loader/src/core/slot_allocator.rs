@@ -131,7 +131,7 @@ fn choose<'a>(groups: &'a [Group<'_>], written: &ArrayContents) -> BTreeSet<&'a 
 
 #[cfg(test)]
 mod tests {
-    use skep_ebpf_common::Address;
+    use skep_ebpf_common::{Address, TaskFlags};
 
     use super::*;
 
@@ -141,7 +141,7 @@ mod tests {
             task_hash: 1,
             address: Address::default(),
             node: 1,
-            flags: 0,
+            flags: TaskFlags::empty(),
             since: 0,
             until: TaskValue::CURRENT,
         }];

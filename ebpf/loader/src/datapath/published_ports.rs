@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_ebpf_common::{
-    LAST_REPLY_TIME_S, MAX_PUBLISHED, NO_ROWS, PublishedFlags, PublishedKey, PublishedValue, TASK_DRAINING,
+    LAST_REPLY_TIME_S, MAX_PUBLISHED, NO_ROWS, PublishedFlags, PublishedKey, PublishedValue, TaskFlags,
     is_recent,
 };
 
@@ -142,7 +142,7 @@ impl Datapath {
     ) -> Result<GroupLocation, DatapathError> {
         let (tasks_base, length) = self.exclusive_list(group).unwrap_or_default();
         let mut tasks = task_list_history::current(&group.tasks).to_vec();
-        tasks.sort_by_key(|task| task.flags & TASK_DRAINING);
+        tasks.sort_by_key(|task| task.flags.contains(TaskFlags::DRAINING));
         tasks.truncate(length as usize);
         tasks.sort_unstable();
         slots.forget_list(tasks_base, length);

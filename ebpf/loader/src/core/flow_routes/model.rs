@@ -258,7 +258,7 @@ impl Node for View<'_> {
         assert_eq!(task.node, self.node);
         let owner = self.swarm.flows.get(&(self.node, self.key));
         let is_found = owner.is_some_and(|owner| owner.task_hash == task.task_hash);
-        if is_found || (self.selected.is_none() && task.flags == 0) {
+        if is_found || (self.selected.is_none() && task.flags.is_empty()) {
             self.selected = Some(task);
         }
         is_found

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use skep_ebpf_common::hash::mix;
-use skep_ebpf_common::{FLOW_VIP, MARK_GONE, TASK_DRAINING};
+use skep_ebpf_common::{FLOW_VIP, MARK_GONE, TaskFlags};
 use skep_ebpf_programs::mesh::Packet;
 use skep_ebpf_programs::mesh::flow_search::Budget;
 
@@ -147,10 +147,10 @@ impl Scenario {
             7 | 8 => {
                 let tasks = self.swarm.tasks.values_mut();
                 for task in tasks.filter(|task| mix(task.task_hash ^ salt) < salt) {
-                    task.flags = TASK_DRAINING;
+                    task.flags = TaskFlags::DRAINING;
                 }
             }
-            9 => self.swarm.tasks.retain(|_, task| task.flags == 0),
+            9 => self.swarm.tasks.retain(|_, task| task.flags.is_empty()),
             10 => self.swarm.tasks.retain(|hash, _| mix(hash ^ salt) > salt / 2),
             11 => self.swarm.by_client ^= true,
             12 => {
@@ -205,7 +205,7 @@ fn run_history(seed: u64, nodes: u32, is_lockstep: bool) {
             let can_serve = swarm
                 .tasks
                 .values()
-                .any(|task| task.flags == 0 && !swarm.is_gone(task.node));
+                .any(|task| task.flags.is_empty() && !swarm.is_gone(task.node));
             assert_eq!(is_opened, can_serve);
             scenario.change_entries();
         }
@@ -301,7 +301,7 @@ fn connections_are_found_on_unreachable_nodes_that_have_left_the_row() {
     let lost = 5..=GROUPS;
     let tasks = scenario.swarm.tasks.values_mut();
     for task in tasks.filter(|task| lost.contains(&task.node)) {
-        task.flags = TASK_DRAINING;
+        task.flags = TaskFlags::DRAINING;
     }
     scenario.swarm.unreachable = lost.map(|node| (ENTRY, node)).collect();
     scenario.swarm.sync(ENTRY);

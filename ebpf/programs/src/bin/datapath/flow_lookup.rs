@@ -5,7 +5,7 @@ use core::ops::ControlFlow::{Break, Continue};
 
 use skep_ebpf_common::flow_state::{belongs_to_closed, is_closed};
 use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
-use skep_ebpf_common::{FLOW_MESH, FlowValue, TASK_DRAINING};
+use skep_ebpf_common::{FLOW_MESH, FlowValue, TaskFlags};
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::mesh::State;
 
@@ -29,7 +29,7 @@ fn find_and_select<A: Family>(scratch: &mut Scratch<A>, index: u32) -> u32 {
         return 0;
     };
     let is_found = find_flow(scratch, A::of(&task.address));
-    if is_found || (scratch.selection.task_port == NO_PORT && task.flags & TASK_DRAINING == 0) {
+    if is_found || (scratch.selection.task_port == NO_PORT && !task.flags.contains(TaskFlags::DRAINING)) {
         scratch.selection.task = index;
         scratch.selection.task_port = scratch.selection.checked_port;
     }
