@@ -1,5 +1,5 @@
-//! The list of experimental features, and their mark in `--help`. `tests/stability.rs` checks that the README
-//! and the manual agree with this list.
+//! The list of experimental features, and their mark in `--help`. `tests/stability.rs` checks that the manual
+//! agrees with this list.
 
 use clap::Command;
 use clap::builder::StyledStr;

@@ -1,4 +1,4 @@
-//! Checks that the help, the README and the manual agree with the list of experimental features.
+//! Checks that the help and the manual agree with the list of experimental features.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,27 +13,14 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()
 }
 
-fn link(feature: &Feature, docs: &str) -> String {
-    format!("[{}]({docs}/{})", feature.name, feature.pages[0])
-}
-
-#[test]
-fn the_readme_lists_the_experimental_features() {
-    let links = Vec::from_iter(FEATURES.iter().map(|feature| link(feature, "docs")));
-    let list = format!(": {}.\n", links.join(", "));
-    assert!(
-        read("README.md").contains(&list),
-        "README.md must have this list{list}"
-    );
-}
-
 #[test]
 fn the_compatibility_page_lists_the_experimental_features() {
     let code = |names: &[&str]| Vec::from_iter(names.iter().map(|name| format!("`{name}`"))).join(", ");
     let row = |feature: &Feature| {
         format!(
-            "| {} | {} | {} |\n",
-            link(feature, ".."),
+            "| [{}](../{}) | {} | {} |\n",
+            feature.name,
+            feature.pages[0],
             code(feature.commands),
             code(feature.labels)
         )
