@@ -159,6 +159,14 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
 impl Supervisor {
     /// Starts a worker if there is none, if it is frozen, or if the program was replaced.
     fn reconcile(&mut self) {
+        // A worker that is not ready is frozen or waits for the agent. It has no clients in either case.
+        let is_late = |w: &mut Worker| w.silence.is_none() && w.start.elapsed() > self.options.max_silence;
+        for slot in [&mut self.current, &mut self.next] {
+            if let Some(late) = slot.take_if(is_late) {
+                info!("the new worker is not ready yet; it starts again");
+                late.send_signal(Signal::SIGKILL);
+            }
+        }
         let version = version(&self.options.program);
         if self.next.is_some() || version.is_none() {
             return;
@@ -186,11 +194,12 @@ impl Supervisor {
 
     /// Switches to the new worker if it is ready, and abandons it otherwise.
     fn switch(&mut self, is_ready: bool) {
-        let Some(next) = self.next.take() else {
+        let Some(mut next) = self.next.take() else {
             return;
         };
         if is_ready {
             info!("the new worker has taken over");
+            next.silence = Some(Duration::ZERO);
             let previous = self.current.replace(next);
             previous.iter().for_each(Worker::drain);
             // A frozen worker is killed only now, because it may still serve some clients.

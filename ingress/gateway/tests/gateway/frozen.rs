@@ -71,14 +71,43 @@ async fn busy_worker_at_its_limit_is_not_replaced() {
     assert!(!fixture.log().contains(FROZEN));
 }
 
+/// Stops the worker that `start_worker` causes, while it waits for the agent. Returns once it is gone.
+async fn freeze_before_ready(fixture: &Fixture, start_worker: impl FnOnce()) {
+    let old = fixture.workers()[0];
+    let [socket, hidden] = ["feed.sock", "hidden.sock"].map(|name| fixture.dir.path().join(name));
+    std::fs::rename(&socket, &hidden).unwrap();
+    start_worker();
+    until(|| fixture.log().contains("cannot be reached")).await;
+    let new = fixture.workers().into_iter().find(|id| *id != old).unwrap();
+    kill(new, Signal::SIGSTOP).unwrap();
+    std::fs::rename(&hidden, &socket).unwrap();
+    until(|| !fixture.workers().contains(&new)).await;
+}
+
 #[tokio::test]
-async fn worker_that_waits_for_the_agent_is_not_replaced() {
+async fn worker_that_freezes_before_it_is_ready_is_replaced() {
+    let task = Task::new("a").await;
+    let fixture = start(&task).await;
+    freeze_before_ready(&fixture, || kill(fixture.workers()[0], Signal::SIGKILL).unwrap()).await;
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
+}
+
+#[tokio::test]
+async fn frozen_successor_does_not_block_an_upgrade() {
+    let task = Task::new("a").await;
+    let fixture = start(&task).await;
+    freeze_before_ready(&fixture, || fixture.upgrade()).await;
+    until(|| fixture.log().contains("has taken over")).await;
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
+}
+
+#[tokio::test]
+async fn worker_that_waits_for_the_agent_is_not_called_frozen() {
     let task = Task::new("a").await;
     let fixture = start(&task).await;
     std::fs::remove_file(fixture.dir.path().join("feed.sock")).unwrap();
     kill(fixture.workers()[0], Signal::SIGKILL).unwrap();
-    until(|| fixture.log().contains("cannot be reached")).await;
-    sleep(LONG_ENOUGH).await;
+    until(|| fixture.log().contains("is not ready yet")).await;
     assert!(!fixture.log().contains(FROZEN));
 }
 
