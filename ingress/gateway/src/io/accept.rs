@@ -14,7 +14,7 @@ use pingora_core::server::configuration::ServerConf;
 use pingora_proxy::{HttpProxy, http_proxy};
 use skep_common::{chain, next_connection};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 
 use super::body_tracker::BodyTracker;
@@ -56,6 +56,7 @@ impl Server {
         tls: TlsAcceptor,
         closing: ShutdownWatch,
         replaced: watch::Receiver<bool>,
+        heartbeat: mpsc::Sender<()>,
         ca_file: String,
     ) -> Server {
         let conf = ServerConf {
@@ -64,7 +65,7 @@ impl Server {
                 as usize,
             ..ServerConf::default()
         };
-        let mut proxy = http_proxy(&Arc::new(conf), Proxy::new(gateway.clone()));
+        let mut proxy = http_proxy(&Arc::new(conf), Proxy::new(gateway.clone(), heartbeat));
         let mut options = HttpServerOptions::default();
         options.h2_idle_timeout = Some(gateway.limits.timeouts.idle);
         proxy.server_options = Some(options);

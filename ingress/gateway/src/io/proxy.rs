@@ -43,15 +43,17 @@ pub struct Proxy {
     gateway: Arc<Gateway>,
     /// The pingora modules that are added to a request if its response may be compressed.
     compression_modules: HttpModules,
+    heartbeat: tokio::sync::mpsc::Sender<()>,
 }
 
 impl Proxy {
-    pub fn new(gateway: Arc<Gateway>) -> Proxy {
+    pub fn new(gateway: Arc<Gateway>, heartbeat: tokio::sync::mpsc::Sender<()>) -> Proxy {
         let mut compression_modules = HttpModules::new();
         compression_modules.add_module(Box::new(compression::Builder));
         Proxy {
             gateway,
             compression_modules,
+            heartbeat,
         }
     }
 
@@ -75,6 +77,8 @@ impl ProxyHttp for Proxy {
     type CTX = ProxyContext;
 
     fn new_ctx(&self) -> ProxyContext {
+        // Each request shows that the thread is not frozen. A full channel already holds a heartbeat.
+        self.heartbeat.try_send(()).ok();
         ProxyContext::default()
     }
 

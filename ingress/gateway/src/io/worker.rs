@@ -245,7 +245,7 @@ fn spawn_threads(
         let serve = move || {
             runtime.block_on(async move {
                 let path = format!("/proc/self/fd/{}", authorities.as_raw_fd());
-                let server = Server::new(gateway, acceptor, closing, replaced, path);
+                let server = Server::new(gateway, acceptor, closing, replaced, heartbeat.clone(), path);
                 for Listener { protocol, socket } in group {
                     match TcpListener::from_std(socket) {
                         Ok(socket) => drop(tokio::spawn(
@@ -254,11 +254,12 @@ fn spawn_threads(
                         Err(error) => tracing::error!(error = %chain(&error), "a socket cannot be used"),
                     }
                 }
-                // The runtime polls this future between batches of tasks, however many of them wait. So a busy
-                // thread sends heartbeats, and a blocked one does not.
-                while heartbeat.send(()).await.is_ok() {}
-                // The thread runs until the process exits.
-                std::future::pending::<()>().await;
+                // Requests send heartbeats too, because this future waits behind a whole batch of tasks.
+                // A waiting `send` would reserve the channel's only slot, and so keep them out.
+                loop {
+                    heartbeat.try_send(()).ok();
+                    tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+                }
             });
         };
         std::thread::Builder::new()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use nix::sys::signal::{Signal, kill};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
@@ -69,6 +70,34 @@ async fn busy_worker_at_its_limit_is_not_replaced() {
     }
     assert_eq!(fixture.workers(), old);
     assert!(!fixture.log().contains(FROZEN));
+}
+
+#[tokio::test]
+async fn busy_worker_on_a_starved_cpu_is_not_replaced() {
+    let task = Task::new("a").await;
+    let config = Config {
+        max_silence: MAX_SILENCE,
+        ..Config::new()
+    };
+    let fixture = Fixture::with(config, feed(&[&task])).await;
+    assert_eq!(get(fixture.http(), "/").await["task"], "a");
+    let worker = fixture.workers()[0];
+    // The gateway answers these requests itself, so each connection keeps its thread busy for long.
+    let requests = b"GET / HTTP/1.1\r\nHost: unknown.test\r\n\r\n".repeat(500);
+    kill(worker, Signal::SIGSTOP).unwrap();
+    let mut held = Vec::new();
+    for _ in 0..300 {
+        let mut stream = TcpStream::connect(fixture.http()).await.unwrap();
+        stream.write_all(&requests).await.unwrap();
+        held.push(stream);
+    }
+    for _ in 0..30 {
+        kill(worker, Signal::SIGCONT).unwrap();
+        sleep(Duration::from_millis(15)).await;
+        kill(worker, Signal::SIGSTOP).unwrap();
+        sleep(Duration::from_millis(400)).await;
+        assert!(!fixture.log().contains(FROZEN));
+    }
 }
 
 /// Stops the worker that `start_worker` causes, while it waits for the agent. Returns once it is gone.
