@@ -12,3 +12,4 @@ pub mod problems;
 pub mod proc_net_tcp;
 pub mod tcp_diag;
 pub(crate) mod tool_output;
+pub(crate) mod udp_diag;

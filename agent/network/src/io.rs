@@ -13,3 +13,4 @@ pub mod tcp_diag;
 pub(crate) mod test_namespace;
 pub mod tool_error;
 pub(crate) mod tool_timeout;
+pub(crate) mod udp_diag;

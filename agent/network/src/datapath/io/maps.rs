@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_ebpf_loader::{
-    Datapath, DatapathConfig, DatapathError, FlowRoutes, Protocol, SyncReport, Tables, max_flows,
+    Datapath, DatapathConfig, DatapathError, FlowRoutes, Protocol, SocketProblem, SyncReport, Tables,
+    max_flows,
 };
 use skep_failover::DEFAULT_PORT as PROBE_PORT;
 use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
+use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
@@ -18,6 +20,7 @@ use crate::core::ports::{Port, group_by_cause};
 use crate::core::problems::{Affected, Problem, Problems};
 use crate::datapath::io::older_connections::OlderConnections;
 use crate::datapath::io::queries::Query;
+use crate::io::udp_diag;
 use crate::links::io::netlink::Links;
 use crate::links::io::node_links::NodeLinks;
 use crate::policy::io::dns_observer::DnsObserver;
@@ -40,6 +43,8 @@ pub struct DataPlane {
     alive: BTreeMap<u32, bool>,
     older_connections: OlderConnections,
     dns_observer: Arc<DnsObserver>,
+    /// The VXLAN port, until [`Self::disconnect_older_sockets`] has handled it.
+    unchecked_port: Option<u16>,
 }
 
 impl DataPlane {
@@ -55,6 +60,7 @@ impl DataPlane {
             skips_left: 0,
             alive: BTreeMap::new(),
             older_connections: OlderConnections::default(),
+            unchecked_port: Some(config.data_path_port),
         })
     }
 
@@ -83,6 +89,7 @@ impl DataPlane {
         self.datapath = load(config, links)?;
         self.routes.send_replace(Arc::new(self.datapath.flow_routes()?));
         self.links = links;
+        self.unchecked_port = Some(config.data_path_port);
         Ok(true)
     }
 
@@ -134,7 +141,26 @@ impl DataPlane {
             .send_if_modified(|_| report.rows_changed || has_liveness_changed);
         problems.extend(refused_ports(&report.refused));
         problems.extend(report.sockets.iter().map(ToString::to_string));
+        self.disconnect_older_sockets(&report.sockets);
         handle_attach_failures(report.failed, tables, links, problems).await
+    }
+
+    /// The socket hooks close the VXLAN port to unprivileged users, but a socket that is already connected
+    /// sends without passing a hook. So such sockets are disconnected once the hooks are attached.
+    fn disconnect_older_sockets(&mut self, problems: &[SocketProblem]) {
+        let lacks_hooks = problems
+            .iter()
+            .any(|problem| matches!(problem, SocketProblem::NoLocalAccess(_)));
+        if !lacks_hooks
+            && let Some(port) = self.unchecked_port.take()
+            && let Err(error) = block_in_place(|| udp_diag::disconnect_unprivileged(port))
+        {
+            tracing::warn!(
+                port,
+                error = %chain(&error),
+                "cannot disconnect unprivileged sockets from the VXLAN port; this needs CONFIG_INET_UDP_DIAG and CONFIG_INET_DIAG_DESTROY"
+            );
+        }
     }
 
     /// Adds flows for the connections that are older than their container's first rule. Call it after
