@@ -420,8 +420,10 @@ pub struct Counters {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FlowUsage {
     pub established: TableUsage,
-    /// The flows that wait for the end of a handshake, or for a first response.
-    pub waiting: TableUsage,
+    /// The flows to published ports that wait for the end of a handshake, or for a first response.
+    pub waiting_mesh: TableUsage,
+    /// The waiting flows of containers.
+    pub waiting_vip: TableUsage,
     /// Closed connections, answered UDP flows, and the waiting flows that did not fit into their table.
     pub finished: TableUsage,
 }

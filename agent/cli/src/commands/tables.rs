@@ -47,7 +47,7 @@ pub fn flows(response: &FlowTables) -> String {
 fn idle_time(table: &str) -> &'static str {
     match table {
         "established" => "TCP 24 h, UDP 2 min",
-        "waiting" => "30 s",
+        "waiting_published" | "waiting_containers" => "30 s; while it is full, new flows go to finished",
         "finished" => "TCP 1 min, UDP 2 min, or until newer flows evict it",
         _ => "",
     }

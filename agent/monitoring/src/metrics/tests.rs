@@ -107,7 +107,8 @@ fn node_metrics_match_golden() {
         usage: measure(),
         flows: Some(FlowUsage {
             established: table,
-            waiting: table,
+            waiting_mesh: table,
+            waiting_vip: table,
             finished: table,
         }),
         violations: vec![skep_model::PolicyViolation {

@@ -408,7 +408,8 @@ pub async fn flows(daemon: &Daemon) -> FlowTables {
         Ok(usage) => FlowTables {
             tables: vec![
                 row("established", usage.established),
-                row("waiting", usage.waiting),
+                row("waiting_published", usage.waiting_mesh),
+                row("waiting_containers", usage.waiting_vip),
                 row("finished", usage.finished),
             ],
             error: None,

@@ -142,9 +142,11 @@ impl FlowTables {
     /// # Errors
     /// When a flow table cannot be read.
     pub fn usage(&self) -> Result<FlowUsage, DatapathError> {
+        let [waiting_mesh, waiting_vip] = &self.waiting;
         Ok(FlowUsage {
             established: usage(std::slice::from_ref(&self.established))?,
-            waiting: usage(&self.waiting)?,
+            waiting_mesh: usage(std::slice::from_ref(waiting_mesh))?,
+            waiting_vip: usage(std::slice::from_ref(waiting_vip))?,
             finished: usage(&self.finished)?,
         })
     }

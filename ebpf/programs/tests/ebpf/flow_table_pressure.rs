@@ -344,7 +344,9 @@ fn memory_per_flow_matches_estimate() {
         (0..count).map(|number| flow(number, FlowState::SEEN, FlowState::SEEN, stamp)),
     );
     let full = tables.usage().expect("usage");
-    let total = |usage: FlowUsage| usage.established.bytes + usage.waiting.bytes + usage.finished.bytes;
+    let total = |usage: FlowUsage| {
+        usage.established.bytes + usage.waiting_mesh.bytes + usage.waiting_vip.bytes + usage.finished.bytes
+    };
     let bytes = total(full);
     let each = bytes as f64 / f64::from(count);
     println!(
@@ -393,7 +395,11 @@ fn closed_flow_reopens_on_tuple_reuse() {
     }
     let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
     assert_eq!(
-        (usage.established.used, usage.waiting.used, usage.finished.used),
+        (
+            usage.established.used,
+            usage.waiting_mesh.used + usage.waiting_vip.used,
+            usage.finished.used
+        ),
         (0, 0, 1),
         "{usage:?}"
     );

@@ -134,5 +134,7 @@ fn unanswered_flows_stay_bounded_and_displace_no_others() {
     });
     let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
     assert_eq!(usage.established.used, 5, "the completed handshakes");
-    assert_eq!((usage.waiting.used, usage.waiting.limit), (4096, 4096));
+    for table in [usage.waiting_mesh, usage.waiting_vip] {
+        assert_eq!((table.used, table.limit), (2048, 2048));
+    }
 }

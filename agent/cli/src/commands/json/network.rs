@@ -126,7 +126,7 @@ views! {
     }
 
     struct FlowTable(table: net::FlowTable) {
-        /// `established`, `waiting` or `finished`, as in the metric `skep_flows`.
+        /// `established`, `waiting_published`, `waiting_containers` or `finished`, as in the metric `skep_flows`.
         table: String,
         /// The number of entries.
         used: u64,

@@ -221,7 +221,8 @@ fn network(text: &mut TextEncoder, facts: &NodeMetrics) {
     let tables = flows.flat_map(|flows| {
         [
             ("established", flows.established),
-            ("waiting", flows.waiting),
+            ("waiting_published", flows.waiting_mesh),
+            ("waiting_containers", flows.waiting_vip),
             ("finished", flows.finished),
         ]
     });

@@ -16,7 +16,7 @@ const DB_VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 3, 0, 0, 0, 0, 0, 2);
 fn count_flows(lab: &mut Lab) -> u64 {
     let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("flow tables");
     let usage = tables.usage().expect("usage");
-    usage.established.used + usage.waiting.used + usage.finished.used
+    usage.established.used + usage.waiting_mesh.used + usage.waiting_vip.used + usage.finished.used
 }
 
 #[test]
