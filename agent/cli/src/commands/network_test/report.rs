@@ -181,8 +181,11 @@ impl Results {
     fn offload_suspects(&self) -> BTreeSet<&str> {
         let mut failures = BTreeMap::<&str, usize>::new();
         let mut suspects = BTreeSet::new();
+        let mut slow_receivers = BTreeSet::new();
         for report in self.reports.iter().filter(|report| report.service == PLAIN) {
             suspects.extend((!report.loses_large_packets.is_empty()).then_some(report.node.as_str()));
+            let slow = report.loses_large_packets.iter();
+            slow_receivers.extend(slow.filter_map(|address| self.addresses.get(address).map(String::as_str)));
             let failed = report.tasks.iter().filter(|(_, error)| !error.is_empty());
             let others = failed.filter_map(|(address, _)| self.addresses.get(address));
             for other in others.filter(|other| **other != report.node && self.report(other, PLAIN).is_some())
@@ -191,11 +194,12 @@ impl Results {
                 *failures.entry(other).or_default() += 1;
             }
         }
-        if self.problems.is_empty() && self.diagnosis_error.is_none() {
-            let max = failures.values().max().copied();
-            let worst = failures.into_iter().filter(|(_, count)| Some(*count) == max);
-            suspects.extend(worst.map(|(node, _)| node));
+        if slow_receivers.len() == 1 {
+            suspects.extend(slow_receivers);
         }
+        let max = failures.values().max().copied();
+        let worst = failures.into_iter().filter(|(_, count)| Some(*count) == max);
+        suspects.extend(worst.map(|(node, _)| node));
         suspects
     }
 
@@ -316,8 +320,12 @@ pub fn format_results(results: &Results) -> String {
     });
     let suspects = Vec::from_iter(results.offload_suspects());
     if !suspects.is_empty() {
+        let condition = match results.problems.is_empty() && results.diagnosis_error.is_none() {
+            true => "",
+            false => "if no other problem explains this, ",
+        };
         parts.push(format!(
-            "the network card of {} may damage VXLAN packets, as some virtual cards do. Try this there, with the interface that has the node's address. It lasts until the next boot:\n  sudo ethtool -K INTERFACE tx off",
+            "{condition}the network card of {} may damage VXLAN packets, as some virtual cards do. Try this there, with the interface that has the node's address. It lasts until the next boot:\n  sudo ethtool -K INTERFACE tx off",
             suspects.join(", ")
         ));
     }
@@ -374,7 +382,7 @@ mod tests {
         results.diagnosis_error = Some("interrupted".to_string());
         let text = format_results(&results);
         assert!(text.contains(&results.failures()[0]), "{text}");
-        assert!(text.ends_with("diagnoses are missing: interrupted"), "{text}");
+        assert!(text.contains("diagnoses are missing: interrupted"), "{text}");
     }
 
     #[test]
@@ -408,13 +416,19 @@ mod tests {
         slow.reports[1].loses_large_packets.insert(format!("{PLAIN}.c"));
         assert!(slow.failures()[0].starts_with("b reaches c only very slowly"));
         let silent = results(&[("a", "b"), ("b", "a"), ("b", "c"), ("c", "b")]);
-        for results in [slow, silent] {
+        for (results, cards) in [(slow, "card of b, c may"), (silent, "card of b may")] {
             let text = format_results(&results);
-            assert!(
-                text.contains("card of b may") && text.ends_with("tx off"),
-                "{text}"
-            );
+            assert!(text.contains(cards) && text.ends_with("tx off"), "{text}");
         }
+    }
+
+    #[test]
+    fn another_problem_does_not_hide_the_offload_advice() {
+        let mut results = results(&[("a", "b")]);
+        let tunnel = "packets of encrypted networks do not pass between a and b";
+        results.problems.insert("b".to_string(), tunnel.to_string());
+        let text = format_results(&results);
+        assert!(text.contains("explains this, the network card of a, b"), "{text}");
     }
 
     #[test]
@@ -438,7 +452,7 @@ mod tests {
         results.problems = BTreeMap::from([("b".to_string(), closed)]);
         assert!(
             format_results(&results)
-                .ends_with("  b: b does not receive UDP 4789 from a\nnext: run sudo skep doctor on b")
+                .contains("  b: b does not receive UDP 4789 from a\nnext: run sudo skep doctor on b")
         );
     }
 }
