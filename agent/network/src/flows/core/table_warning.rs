@@ -18,8 +18,8 @@ const LOW_WATERMARK_PERCENT: u64 = 70;
 /// How long the warning stays after connections were evicted from the full table.
 const EVICTION_WARNING_DURATION: Duration = Duration::from_secs(600);
 
-const REMEDY: &str = "block unwanted clients with skep.ingress.allow, or spread the tasks over more nodes. \
-                      See who connects";
+const REMEDY: &str = "raise max-connections in this node's settings, and reboot it. If unwanted clients of \
+                      published ports fill the table, block them with skep.ingress.allow. See who connects";
 
 /// Remembers whether the flow table is nearly full, and when connections were last evicted.
 #[derive(Debug, Default)]
@@ -66,6 +66,20 @@ impl FlowPressure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_remedy_names_the_setting_first() {
+        let report = FlowReport {
+            established: 1000,
+            limit: 1000,
+            ..FlowReport::default()
+        };
+        let problem = FlowPressure::default().update(&report, Duration::ZERO);
+        assert!(
+            format!("{problem:?}").contains("\"raise max-connections"),
+            "{problem:?}"
+        );
+    }
 
     #[test]
     fn the_warning_comes_early_and_does_not_flap() {
