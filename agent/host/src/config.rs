@@ -190,7 +190,7 @@ fn validate_value(key: &str, value: &DeValue) -> anyhow::Result<String> {
         DeValue::Table(_) => bail!("there are no sections, such as [{key}]"),
         other => {
             bail!(
-                "{key} must be a text in quotes, not a value of type {}",
+                "{key} must be a text in quotes, an integer, true or false, not a value of type {}",
                 other.type_str()
             );
         }

@@ -51,7 +51,10 @@ fn errors_include_line_number() {
     );
     assert!(parse_error("max-connections = 1000").contains("1000 is not in 131072..=8388608"));
     assert!(parse_error("log = \"loud\"").contains("loud is not a log level"));
-    assert!(parse_error("socket = [\"/a\"]").contains("must be a text in quotes, not a value of type array"));
+    assert!(parse_error("socket = [\"/a\"]").contains("not a value of type array"));
+    assert!(
+        parse_error("max-connections = 1e6").contains("an integer, true or false, not a value of type float")
+    );
     assert!(parse_error("[agent]\nattach = \"auto\"").contains("line 1: there are no sections"));
     assert!(parse_error("log = \"info\"\nlog = \"warn\"").starts_with("skep.toml, line 2: duplicate key"));
     assert!(parse_error("log = info").starts_with("skep.toml, line 1: "));
