@@ -26,7 +26,8 @@ use skep_docker::task_files::TaskFiles;
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
 use skep_model::docker_socket::Sockets;
-use skep_model::{TaskId, TaskState};
+use skep_model::{TaskId, TaskState, TaskStatus};
+use skep_orchestrator::health_check_errors::without_output;
 use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::data_dirs::Store;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -305,7 +306,7 @@ impl Reconciler {
             }
             let before = self.observed.statuses.get(&task_id);
             if before.is_none_or(|before| (before.state, &before.err) != (status.state, &status.err)) {
-                tracing::info!(state = ?status.state(), err = status.err, "the task's status has changed");
+                log_status(&status);
             }
             self.observed.statuses.insert(task_id, status);
             return;
@@ -366,7 +367,7 @@ impl Reconciler {
                         container,
                         unix_nanos(),
                     );
-                    tracing::info!(task = %task_id, state = %message, err = %status.err, "task ended");
+                    tracing::info!(task = %task_id, state = %message, err = without_output(&status), "task ended");
                     self.observed.statuses.insert(task_id, status);
                     self.publish();
                 }
@@ -435,6 +436,10 @@ impl Reconciler {
     fn now(&self) -> Millis {
         self.started.elapsed().as_millis() as Millis
     }
+}
+
+fn log_status(status: &TaskStatus) {
+    tracing::info!(state = ?status.state(), err = without_output(status), "the task's status has changed");
 }
 
 /// Unix time in nanoseconds.

@@ -8,7 +8,7 @@ mod image_pull;
 mod stop_remove;
 
 use skep_model::TaskState::{Assigned, Failed, Running, Starting};
-use skep_model::{Assignments, TaskAssignment, TaskStatus};
+use skep_model::{Assignments, ErrorReason, TaskAssignment};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -334,4 +334,27 @@ async fn connect_backs_off_while_the_network_is_down() {
     };
     let outcome = reconciler.worker.perform(connect, &desired).await;
     assert!(matches!(outcome, Outcome::Retry { .. }), "{outcome:?}");
+}
+
+/// Returns what `work` logs.
+fn logged(work: impl FnOnce()) -> String {
+    // While there is only one dispatcher, a test on another thread can disable a call site for all threads.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let builder = tracing_subscriber::fmt().with_ansi(false);
+    tracing::subscriber::with_default(builder.with_writer(file.reopen().unwrap()).finish(), work);
+    std::fs::read_to_string(file.path()).unwrap()
+}
+
+#[test]
+fn the_log_omits_the_output_of_a_health_check() {
+    for reason in [ErrorReason::Unhealthy, ErrorReason::StillUnhealthy] {
+        let status = TaskStatus {
+            err: "unhealthy: hunter2".to_string(),
+            reason: reason.into(),
+            ..TaskStatus::default()
+        };
+        let log = logged(|| log_status(&status));
+        assert!(log.contains("unhealthy") && !log.contains("hunter2"), "{log}");
+    }
 }
