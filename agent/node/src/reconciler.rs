@@ -296,7 +296,7 @@ impl Reconciler {
     }
 
     fn execute(&mut self, action: Action, desired: &DesiredState) {
-        let span = task_span(action.task_id());
+        let span = task_span(action.task_id(), desired);
         if let Action::Report { task_id, mut status } = action {
             let _entered = span.enter();
             if matches!(status.state(), TaskState::Complete | TaskState::Failed)

@@ -147,7 +147,7 @@ fn secrets_and_configs_are_files_in_memory(fixture: &Fixture) -> Result<()> {
 
 fn log_has_the_task_but_not_its_secret(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
     let id = task.name.rsplit('.').next().context("no task id")?;
-    let span = format!("task{{id={id}}}");
+    let span = format!("task{{id={id}");
     let log = std::fs::read_to_string(fixture.node(task.node).log("agent"))?;
     for event in ["state=Starting", "state=Running", "ending the task"] {
         let is_event = |line: &str| line.contains(&span) && line.contains(event);

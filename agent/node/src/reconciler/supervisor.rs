@@ -211,7 +211,8 @@ impl Supervisor {
             };
             self.stops.entry(container.id.clone()).or_insert_with(|| {
                 let stop = self.worker.clone().stop_process(container.clone(), process);
-                AbortOnDropHandle::new(tokio::spawn(stop.instrument(task_span(&container.task_id))))
+                let span = task_span(&container.task_id, &desired);
+                AbortOnDropHandle::new(tokio::spawn(stop.instrument(span)))
             });
         }
         let reports = reports(&desired, observed, &outage, Clock::default().now());

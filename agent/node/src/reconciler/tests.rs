@@ -358,3 +358,19 @@ fn the_log_omits_the_output_of_a_health_check() {
         assert!(log.contains("unhealthy") && !log.contains("hunter2"), "{log}");
     }
 }
+
+#[test]
+fn the_span_of_an_assigned_task_has_its_name() {
+    let mut task = TaskAssignment {
+        id: "t1".into(),
+        slot: 2,
+        ..TaskAssignment::default()
+    };
+    task.service.name = "web".to_string();
+    let mut desired = DesiredState::default();
+    Arc::make_mut(&mut desired.assignments).put(task);
+    for (id, span) in [("t1", r#"task{id=t1 name="web.2.t1"}"#), ("t2", "task{id=t2}")] {
+        let log = logged(|| task_span(&id.into(), &desired).in_scope(|| tracing::info!("event")));
+        assert!(log.contains(span), "{log}");
+    }
+}

@@ -146,8 +146,8 @@ impl Worker {
 
 /// The span of all work for a task. A search of the log for the task's id then also finds the messages of
 /// pulls, volumes and networks.
-pub fn task_span(task_id: &TaskId) -> tracing::Span {
-    tracing::info_span!("task", id = %task_id)
+pub fn task_span(task_id: &TaskId, desired: &DesiredState) -> tracing::Span {
+    tracing::info_span!("task", id = %task_id, name = desired.task(task_id).map(|t| t.name(&desired.node_id)))
 }
 
 /// Whether the task is on the host network, where its sockets cannot be distinguished from the host's.
