@@ -63,16 +63,18 @@ fn keeps_crashing(service_tasks: &ServiceTasks, slots: &[Slot], now: Timestamp) 
     let loops = slots.iter().filter_map(|slot| slot.crash_loop(now));
     let worst = loops.min_by_key(|crashes| crashes.uptime)?;
     let text = format!("service {name} keeps crashing: {}", cause(worst.task));
+    let advice = exit_advice(name, worst.task);
+    // A service whose active slots all crash early serves nobody, even while a task runs.
+    let is_active = |slot: &&Slot| slot.running().or(slot.last()).is_some_and(should_run);
+    let mut active = slots.iter().filter(is_active).map(|slot| slot.crash_loop(now));
+    let may_serve = active.any(|crashes| crashes.is_none_or(|one| one.uptime >= Some(MIN_UPTIME)));
     let id = match worst.uptime.filter(|_| service_tasks.is_long_running()) {
         Some(MIN_UPTIME..) => FindingId::CrashLoop,
-        Some(_) => FindingId::EarlyCrash,
+        Some(_) if may_serve => FindingId::EarlyCrash,
+        Some(_) => return Some(Finding::error(FindingId::Service, text, advice)),
         None => FindingId::Service,
     };
-    let advice = exit_advice(name, worst.task);
-    Some(match id {
-        FindingId::EarlyCrash if service_tasks.status.running_tasks == 0 => Finding::error(id, text, advice),
-        _ => Finding::warning(id, text, advice),
-    })
+    Some(Finding::warning(id, text, advice))
 }
 
 /// Whether the task's node reports that a user has paused its container.

@@ -167,7 +167,33 @@ const EARLY_CRASH: [&str; 4] = ["advance 1;task web.1 failed", "settle", "advanc
 fn the_silence_of_a_crash_loop_does_not_hide_early_crashes() {
     let mut swarm = with_silenced_crash_loop();
     swarm.run("advance 1;task web.1 failed;settle");
-    assert_eq!(swarm.assessed(), "early-crash web");
+    assert_eq!(swarm.assessed(), "service web");
+}
+
+/// The first of two slots crashes early.
+fn with_silenced_early_crashes() -> Swarm {
+    let mut swarm = Swarm::new();
+    swarm.run("node up n1;service create web --replicas 2 --constraint node.id==n1;settle");
+    swarm.run(&EARLY_CRASH.repeat(3).join(";"));
+    swarm.silence("early-crash", "web", None);
+    swarm
+}
+
+#[test]
+fn the_silence_of_early_crashes_ends_when_all_slots_crash_early() {
+    let mut swarm = with_silenced_early_crashes();
+    let both = [
+        "advance 1;task web.1 failed",
+        "task web.2 failed",
+        "settle",
+        "advance 5",
+        "settle",
+    ];
+    swarm.run(&both.repeat(3).join(";"));
+    for step in both.repeat(2) {
+        swarm.run(step);
+        assert_eq!(swarm.assessed(), "service web", "{step}");
+    }
 }
 
 #[test]
@@ -177,9 +203,7 @@ fn the_silence_of_early_crashes_ends_when_no_task_can_start() {
         "advance 1;task web.1 failed;settle;task web.1 rejected;settle;advance 5;settle",
         "advance 1;task web.1 failed;plan;advance 306",
     ] {
-        let mut swarm = with_web_on_n1();
-        swarm.run(&EARLY_CRASH.repeat(3).join(";"));
-        swarm.silence("early-crash", "web", None);
+        let mut swarm = with_silenced_early_crashes();
         for step in EARLY_CRASH {
             swarm.run(step);
             assert_eq!(swarm.assessed(), "(early-crash web)", "{step}");
