@@ -126,9 +126,11 @@ impl<'a> Slot<'a> {
         let intervals = || crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
         let stable_period = MIN_STABLE_PERIOD.max(intervals().max()?.saturating_mul(2));
         let uptime = task.predecessor_uptime;
+        // A program may crash before its node reports that it runs.
+        let can_start = task.status.err.is_empty() || has_ended(task) && crash_loop::has_started(task);
         let is_current = match task.ran_at {
             Some(ran_at) => !is_completed(task) && now.saturating_sub(ran_at) < stable_period,
-            None => uptime.is_some() && task.status.err.is_empty() && now < start_deadline(task),
+            None => uptime.is_some() && can_start && now < start_deadline(task),
         };
         (intervals().sum::<Nanos>() < crash_loop::WINDOW && is_current).then(|| CrashLoop {
             task: self.newest(crash_loop::has_crashed).unwrap_or(task),

@@ -212,3 +212,12 @@ fn the_silence_of_early_crashes_ends_when_no_task_can_start() {
         assert_eq!(swarm.assessed(), "service web", "{outage}");
     }
 }
+
+#[test]
+fn a_crash_before_the_report_of_the_start_continues_the_loop() {
+    let mut swarm = with_silenced_early_crashes();
+    for step in ["task web.1 failed", "settle", "advance 5", "plan"].repeat(3) {
+        swarm.run(step);
+        assert_eq!(swarm.assessed(), "(early-crash web)", "{step}");
+    }
+}
