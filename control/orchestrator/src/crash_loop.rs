@@ -4,6 +4,7 @@ use skep_model::{ErrorReason, Nanos, RestartCondition, RestartPolicy, SECOND, Ta
 
 use crate::gateway::is_exposed;
 use crate::lifecycle::may_complete;
+use crate::plan::restart::should_restart;
 use crate::state::is_completed;
 
 /// A slot is in a crash loop if this many of its tasks with the same spec version crash within [`WINDOW`].
@@ -29,6 +30,11 @@ pub fn stays_complete(task: &Task) -> bool {
     task.job_iteration.is_none()
         && task.status.state() == TaskState::Complete
         && restart.is_some_and(|restart| restart != RestartCondition::Any)
+}
+
+/// Whether the slot's last task has exited with code 0, and the restart condition or attempts allow no other.
+pub fn is_slot_complete(slot: &[&Task]) -> bool {
+    matches!(slot, [.., last] if last.status.state() == TaskState::Complete && !should_restart(last, slot))
 }
 
 /// Whether a task without a port or route has run for a while, and exited with code 0. Queue workers do that

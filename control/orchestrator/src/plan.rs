@@ -14,7 +14,7 @@ mod floating_ip;
 mod gateway;
 mod orchestrate;
 mod rebalance;
-mod restart;
+pub(crate) mod restart;
 mod round;
 mod schedule;
 mod skip_cache;

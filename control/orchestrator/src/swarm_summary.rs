@@ -1,12 +1,13 @@
 //! Counts the swarm's nodes, its managers, and the tasks of each service. The API, `conditions.rs`,
 //! `skep status` and the metrics all use these numbers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use skep_model::api::status::{Count, Overview};
 use skep_model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, TaskState};
 
+use crate::crash_loop::is_slot_complete;
 use crate::gateway::is_exposed;
 use crate::state::{By, ClusterState, is_completed, is_job, occupies_slot, should_run};
 
@@ -102,16 +103,14 @@ impl<'a> ServiceTasks<'a> {
             return self.status.desired_tasks.max(u64::from(self.is_global()));
         }
         let policy = self.service.spec.task.restart.as_ref();
-        if policy.is_none_or(|policy| policy.condition() == RestartCondition::Any) {
+        if policy.is_none_or(|one| one.condition() == RestartCondition::Any && one.max_attempts == 0) {
             return self.status.desired_tasks;
         }
         let mut tasks = self.tasks.clone();
         tasks.retain(|task| !task.preassigned && task.desired_state < TaskState::Remove);
-        tasks.sort_by_key(|task| (task.meta.created_at, &task.id));
-        let newest: BTreeMap<u64, &Task> = tasks.into_iter().map(|task| (task.slot, task)).collect();
-        let completed = newest
-            .values()
-            .filter(|task| task.status.state() == TaskState::Complete);
+        tasks.sort_by_key(|task| (task.slot, task.meta.created_at, &task.id));
+        let slots = tasks.chunk_by(|a, b| a.slot == b.slot);
+        let completed = slots.filter(|slot| is_slot_complete(slot));
         self.status.desired_tasks.saturating_sub(completed.count() as u64)
     }
 

@@ -75,8 +75,8 @@ impl<'a> Slot<'a> {
 
     /// Whether the slot needs no further task, because it has one that runs or has done its work.
     pub fn is_satisfied(&self) -> bool {
-        let is_done = |task: &Task| is_completed(task) || !self.is_server && stays_complete(task);
-        self.running().is_some() || self.last().is_some_and(is_done)
+        let is_done = !self.is_server && crash_loop::is_slot_complete(&self.tasks);
+        self.running().is_some() || self.last().is_some_and(is_completed) || is_done
     }
 
     /// The task whose error or exit shows that the slot is not just starting.

@@ -87,3 +87,21 @@ fn a_paused_update_is_reported_if_it_has_failed_or_is_unfinished() {
         );
     }
 }
+
+#[test]
+fn only_a_worker_may_complete_with_its_last_restart_attempt() {
+    for (options, end, state) in [
+        ("--replicas 1", "complete", "working"),
+        ("--replicas 1", "failed", "failing"),
+        ("--replicas 1 --publish 8080:80", "complete", "failing"),
+    ] {
+        let mut swarm = Swarm::new();
+        swarm.run(&format!(
+            "service create web {options} --restart any --attempts 1;settle"
+        ));
+        swarm.run("advance 12;task web.1 complete;settle");
+        assert_ne!(swarm.states("service"), ["working"], "one attempt is left");
+        swarm.run(&format!("advance 5;settle;advance 12;task web.1 {end};settle"));
+        assert_eq!(swarm.states("service"), [state], "{options}: {end}");
+    }
+}
