@@ -361,10 +361,12 @@ fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks, slots: &[Sl
         "" => format!("the update of service {name} {what}"),
         reason => format!("the update of service {name} {what}: {reason}"),
     };
-    let mut advice = Advice::new(
-        "fix the error of its tasks, and update it again",
-        format!("docker service ps --no-trunc {name}"),
-    );
+    let end = state.tasks.get(&status.task_id).map(|task| task.status.state());
+    let explanation = match status.state() == UpdateState::Paused && end == Some(TaskState::Complete) {
+        true => "a task exited with code 0; if that is intended, use --update-failure-action continue",
+        false => "fix the error of its tasks, and update it again",
+    };
+    let mut advice = Advice::new(explanation, format!("docker service ps --no-trunc {name}"));
     if status.state() == UpdateState::Paused && may_roll_back(state, service_tasks) {
         advice = advice.or_last_resort(
             "if the fix takes time, roll the service back",

@@ -105,3 +105,22 @@ fn only_a_worker_may_complete_with_its_last_restart_attempt() {
         assert_eq!(swarm.states("service"), [state], "{options}: {end}");
     }
 }
+
+#[test]
+fn an_update_that_a_successful_task_has_paused_names_the_failure_action() {
+    for (end, is_named) in [("complete", true), ("failed", false)] {
+        let mut swarm = Swarm::new();
+        swarm.run("service create init --replicas 2 --restart none --every 60;settle;advance 1");
+        swarm.run(&format!(
+            "service update init --env A=1;settle;advance 1;task init.1 {end};settle"
+        ));
+        let mut all = issues(&swarm.conditions()).into_iter();
+        let update = all.find(|issue| issue.finding.id.as_str() == "update").unwrap();
+        let advice = update.finding.advice.to_string();
+        assert_eq!(
+            advice.contains("--update-failure-action continue"),
+            is_named,
+            "{advice}"
+        );
+    }
+}
