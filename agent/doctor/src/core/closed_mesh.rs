@@ -128,6 +128,7 @@ mod tests {
             accept_key("ct", "state", "established"),
             accept_key("meta", "iifname", "docker*"),
             accept_key("meta", "iifname", "skep*"),
+            accept_field("ip", "protocol", json!("icmp")),
         ];
         let other_port = vec![accept_field("tcp", "dport", json!(443))];
         for rules in [Vec::new(), only_outbound, other_port] {
@@ -182,6 +183,22 @@ mod tests {
         ];
         for (name, objects) in hosts {
             assert_eq!(check(objects, &assignments(&[80])), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_table_that_may_be_dormant_is_not_reported() {
+        for (flags, is_reported) in [
+            (json!("dormant"), false),
+            (json!("mine"), false),
+            (json!(["dormant", "owner"]), false),
+            (json!("owner"), true),
+            (json!(["owner", "persist"]), true),
+            (Value::Null, true),
+        ] {
+            let table = json!({"table": {"family": "inet", "name": "mine", "flags": flags}});
+            let found = check([vec![table], mine(&[])].concat(), &assignments(&[]));
+            assert_eq!(found.is_some(), is_reported, "{flags}");
         }
     }
 

@@ -11,7 +11,7 @@ use super::firewall_verdict::{Action, Chain, Packet, Rule, RuleMatch, Table, mat
 pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
     let mut tables: BTreeMap<String, Table> = BTreeMap::new();
     let objects = ruleset["nftables"].as_array().into_iter().flatten();
-    for object in objects {
+    for object in objects.clone() {
         let chain = &object["chain"];
         let rule = &object["rule"];
         if let Some((table, name)) = table_and_chain(chain, "name") {
@@ -26,6 +26,13 @@ pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
             let text = format!("a rule of chain {name} in nftables table {table}");
             let chain = tables.entry(table).or_default().entry(name).or_default();
             chain.rules.extend(parse_rule(&rule["expr"], &text, packet));
+        }
+    }
+    for (table, flags) in objects.map(|one| (&one["table"], &one["table"]["flags"])) {
+        // nft 1.0.6 prints an arbitrary string for a single flag, so an unknown one may mean `dormant`.
+        let is_unknown = flags.is_string() && flags != "owner" && flags != "persist";
+        if is_unknown || matches!(flags, Value::Array(all) if all.contains(&Value::from("dormant"))) {
+            tables.remove(&["family", "name"].map(|key| str_field(table, key)).join(" "));
         }
     }
     tables
@@ -137,6 +144,7 @@ fn match_value(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
         (Some("iifname" | "iif"), _, _) => interface(Some(packet.from)),
         (Some("oifname" | "oif"), _, _) => interface(packet.to),
         (Some("l4proto"), _, _) => RuleMatch::from_bool(right == packet.protocol),
+        (_, _, Some("protocol")) if right.is_string() => RuleMatch::from_bool(right == packet.protocol),
         (Some("nfproto"), _, _) => RuleMatch::from_bool(right == "ipv4"),
         (_, Some("state"), _) => RuleMatch::from_bool(right == packet.state()),
         (_, Some("status"), _) => RuleMatch::from_bool(packet.is_dnat() && right == "dnat"),
@@ -256,6 +264,21 @@ mod tests {
         }
         let source = json!({"payload": {"protocol": "ip6", "field": "saddr"}});
         assert_eq!(matched(&source, "!=", json!("::1")), RuleMatch::No);
+    }
+
+    #[test]
+    fn the_protocol_in_the_ip_header_is_evaluated() {
+        let protocol = json!({"payload": {"protocol": "ip", "field": "protocol"}});
+        assert_eq!(matched(&protocol, "==", json!("icmp")), RuleMatch::No);
+        assert_eq!(matched(&protocol, "!=", json!("icmp")), RuleMatch::Yes);
+        assert_eq!(
+            matched(&protocol, "==", json!({"set": ["udp", "tcp"]})),
+            RuleMatch::Yes
+        );
+        // nft prints a number if the host has no name for it.
+        assert_eq!(matched(&protocol, "==", json!(6)), RuleMatch::Maybe);
+        let next_header = json!({"payload": {"protocol": "ip6", "field": "nexthdr"}});
+        assert_eq!(matched(&next_header, "==", json!("tcp")), RuleMatch::No);
     }
 
     #[test]
