@@ -83,9 +83,11 @@ fn routes_without_gateway(state: &ClusterState) -> Vec<Condition> {
     let all = specs.filter(|spec| has_skep_route(&spec.labels)).map(|spec| {
         let text = format!("service {} has a route, but the gateway is off", spec.name);
         let fix = "remove its skep.http labels, or start the gateway; see what it would serve";
-        let when = "if these routes may be public, start it";
-        let advice = Advice::new(fix, "skep gateway ls");
-        let advice = advice.or_last_resort(when, "ports 80 and 443", "skep gateway on");
+        let advice = Advice::new(fix, "skep gateway ls").or_last_resort(
+            "if these routes may be public, start it",
+            "ports 80 and 443",
+            "skep gateway on",
+        );
         Condition::failing(
             &spec.name,
             Finding::warning(FindingId::GatewayRoute, text, advice),
