@@ -3,13 +3,14 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use semver::{Prerelease, Version};
 use skep_tests::command;
 
-use super::TIMEOUT;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Build {
     /// The version that the programs report.

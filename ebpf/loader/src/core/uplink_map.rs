@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use skep_ebpf_common::{UplinkFlags, UplinkValue, macvlan_key};
 
-use crate::core::map_contents::flag_if;
 use crate::tables::{Tables, UplinkEntry, UplinkKind};
 
 /// Returns the contents of the `UPLINKS` map.
@@ -33,10 +32,11 @@ pub fn uplinks(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
 }
 
 fn values(uplink: &UplinkEntry) -> Vec<(u32, UplinkValue)> {
-    let secondary = flag_if(uplink.is_secondary, UplinkFlags::SECONDARY);
-    let default_route = flag_if(uplink.has_default_route, UplinkFlags::DEFAULT_ROUTE);
+    let mut common = UplinkFlags::empty();
+    common.set(UplinkFlags::SECONDARY, uplink.is_secondary);
+    common.set(UplinkFlags::DEFAULT_ROUTE, uplink.has_default_route);
     let value = |kind: UplinkFlags, bridge_mac| UplinkValue {
-        flags: kind | secondary | default_route,
+        flags: kind | common,
         bridge_mac,
     };
     let uplink_entry = |kind| (uplink.ifindex, value(kind, [0; 6]));
