@@ -11,6 +11,7 @@ use skep_api::{
     NodeDaemon,
 };
 use skep_common::blocking::in_place;
+use skep_common::chain;
 use skep_manager::state_dir::list_retained;
 use skep_manager::{Manager, UnlockKey};
 use skep_model::api::Fallible;
@@ -260,7 +261,7 @@ impl NodeDaemon for Daemon {
         }
         match removal::report(&channels.client, marker).await {
             Err(error) if may_return => return Err(errors::error(503, error.text)),
-            Err(error) => tracing::debug!(%error, "cannot report the removal of a volume"),
+            Err(error) => tracing::debug!(error = %chain(&error), "cannot report the removal of a volume"),
             Ok(()) => {}
         }
         Ok(())

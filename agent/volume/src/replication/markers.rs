@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use serde_json::json;
+use skep_common::chain;
 use skep_model::{Assignments, VolumeMarker};
 use skep_storage::replication::read_metadata;
 
@@ -23,7 +24,9 @@ pub fn list(standbys_dir: &Path, assignments: &Assignments) -> Vec<VolumeMarker>
         let id = replication.id.as_str();
         match read(&standbys_dir.join(id).join("copy")) {
             Ok(found) => markers.extend(found),
-            Err(error) => tracing::warn!(id, %error, "cannot read the markers of a standby copy"),
+            Err(error) => {
+                tracing::warn!(id, error = %chain(&*error), "cannot read the markers of a standby copy")
+            }
         }
     }
     for marker in &mut markers {
