@@ -150,6 +150,7 @@ fn a_completed_one_shot_service_is_healthy_and_a_failed_one_is_not() {
             .get_or_insert_default()
             .set_condition(condition);
         let task = Task {
+            spec: service.spec.task.clone(),
             desired_state: TaskState::Shutdown.into(),
             ..task("t", state, "")
         };
