@@ -2,7 +2,7 @@
 
 use skep_model::*;
 
-use super::script::{run, service};
+use super::script::{run, run_line, service};
 use super::volume_backups::{accept, add_node};
 use super::world::{World, service_spec};
 use crate::volume::deploy_warnings::warnings;
@@ -46,6 +46,21 @@ fn a_new_writer_starts_beside_its_reader() {
         assert_eq!(nodes_after(reader, commands), "n1");
         assert_eq!(nodes_after("certbot", commands), "n1");
     }
+}
+
+/// A node waits for a disk if an established volume has neither data nor a marker.
+#[test]
+fn only_the_start_of_a_writer_establishes_a_volume() {
+    let mut world = World::new();
+    let proxy = "service create proxy --read certs";
+    for line in ["node add n1", proxy, "plan", CERTBOT, "plan"] {
+        run_line(&mut world, line);
+    }
+    let established = ["proxy.1", "certbot.1"].map(|task| {
+        world.report(task, TaskState::Running);
+        Vec::from_iter(world.state.volumes.values().map(|record| record.is_established))
+    });
+    assert_eq!(established, [[false], [true]]);
 }
 
 #[test]

@@ -201,7 +201,9 @@ pub fn on_started(state: &mut ClusterState, at: ApplyContext, task: &Task) {
         let Some(record) = local_volumes::record(state, &task.node_id, &mount.name) else {
             continue;
         };
-        let is_new = !record.is_established
+        // A reader may be older than the record. Its node has then written no marker.
+        let is_new = mount.needs_record()
+            && !record.is_established
             && record.source() == VolumeSource::Adopt
             && record.state() != VolumeState::External;
         let was_gone = lookup::is_gone(state, record) && may_adopt(state, record);
