@@ -91,11 +91,16 @@ fn run_last_resort(node: &impl Host, object: &str, first_command: &str) -> Resul
     if status(node)?["overview"].is_object() {
         run(node, first_command)?;
     }
+    let command = last_resort(node, object).with_context(|| format!("after {first_command:?}"))?;
+    run(node, &command)
+}
+
+/// Returns the last resort of the finding that mentions `object`. The command may be empty.
+pub fn last_resort(node: &impl Host, object: &str) -> Result<String> {
     let status = status(node)?;
-    let finding =
-        finding(&status, object).with_context(|| format!("{first_command:?} has ended the fault"))?;
+    let finding = finding(&status, object).context("the fault has ended")?;
     let command = finding["advice"]["last_resort"]["command"].as_str();
-    run(node, command.unwrap_or_default())
+    Ok(command.unwrap_or_default().to_string())
 }
 
 /// The last step of [`check_fault`].

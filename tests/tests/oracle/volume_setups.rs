@@ -5,7 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::health::{wait_for_fault, wait_until_healthy};
+use skep_tests::health::{last_resort, wait_for_fault, wait_until_healthy};
 use skep_tests::suite::{Test, slow};
 use skep_tests::volume_setups::{NODES, Placement, SPLIT, Version, WAITING, ensure_pins_hold, label_nodes};
 use skep_tests::{Cluster, Engine, Node, swarm};
@@ -111,7 +111,9 @@ impl Side {
 
     fn confirm_split(&self) -> Result<()> {
         FIRST.wait(self.manager(), &[])?;
-        let command = wait_for_fault(self.manager(), &format!("see different files in volume {SPLIT}"))?;
+        let text = format!("see different files in volume {SPLIT}");
+        wait_for_fault(self.manager(), &text)?;
+        let command = last_resort(self.manager(), &text)?;
         let arguments = Vec::from_iter(command.split(' ').skip(1).chain(["--yes"]));
         self.manager().skep(&arguments).map(drop)
     }
