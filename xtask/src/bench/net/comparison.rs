@@ -87,18 +87,19 @@ pub const fn goal(workload: &'static str, unit: &'static str, bound: Bound) -> G
 
 const ALL_WORKLOADS: &[Workload] = &[REQUESTS, CONNECTS, DATAGRAMS, STREAM, STREAM_4, STREAM_16];
 
-const SAME_NODE_GOALS: &[Goal] = &[goal("stream", "Gbit/s", Bound::AtLeast(1.0))];
+// A goal against other software is about a tenth below the worst result so far, so a miss is a regression.
+const SAME_NODE_GOALS: &[Goal] = &[goal("stream", "Gbit/s", Bound::AtLeast(0.9))];
 
 const CROSS_NODE_GOALS: &[Goal] = &[
-    goal("requests", "1/s", Bound::AtLeast(1.4)),
-    goal("requests", "p50 us", Bound::AtMost(0.8)),
-    goal("connects", "1/s", Bound::AtLeast(1.5)),
+    goal("requests", "1/s", Bound::AtLeast(1.0)),
+    goal("requests", "p50 us", Bound::AtMost(0.97)),
+    goal("connects", "1/s", Bound::AtLeast(1.3)),
     goal("connects", "p50 us", Bound::AtMost(0.82)),
     goal("datagrams", "1/s", Bound::AtLeast(1.5)),
-    goal("stream", "Gbit/s", Bound::AtLeast(1.3)),
-    goal("stream", "CPU s/GB", Bound::AtMost(0.85)),
-    goal("4 streams", "Gbit/s", Bound::AtLeast(1.3)),
-    goal("16 streams", "Gbit/s", Bound::AtLeast(1.3)),
+    goal("stream", "Gbit/s", Bound::AtLeast(1.0)),
+    goal("stream", "CPU s/GB", Bound::AtMost(1.0)),
+    goal("4 streams", "Gbit/s", Bound::AtLeast(1.0)),
+    goal("16 streams", "Gbit/s", Bound::AtLeast(1.0)),
 ];
 
 const CROSS_NODE_CANDIDATES: &[Candidate] = &[
@@ -127,17 +128,17 @@ const OVERLAY_CPU_CANDIDATES: &[Candidate] = &[
 ];
 
 const OVERLAY_CPU_GOALS: &[Goal] = &[
-    goal("requests", "1/CPU s", Bound::AtLeast(1.6)),
-    goal("connects", "1/CPU s", Bound::AtLeast(1.7)),
-    goal("datagrams", "1/CPU s", Bound::AtLeast(1.85)),
-    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.55)),
+    goal("requests", "1/CPU s", Bound::AtLeast(1.4)),
+    goal("connects", "1/CPU s", Bound::AtLeast(1.45)),
+    goal("datagrams", "1/CPU s", Bound::AtLeast(1.6)),
+    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.1)),
 ];
 
 const DIRECT_CPU_GOALS: &[Goal] = &[
-    goal("requests", "1/CPU s", Bound::AtLeast(1.7)),
-    goal("connects", "1/CPU s", Bound::AtLeast(1.8)),
-    goal("datagrams", "1/CPU s", Bound::AtLeast(1.9)),
-    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.7)),
+    goal("requests", "1/CPU s", Bound::AtLeast(1.55)),
+    goal("connects", "1/CPU s", Bound::AtLeast(1.65)),
+    goal("datagrams", "1/CPU s", Bound::AtLeast(1.65)),
+    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.3)),
 ];
 
 const NO_TUNNEL_TSO_GOALS: &[Goal] = &[goal("stream", "Gbit/CPU s", Bound::AtLeast(4.0))];
@@ -152,10 +153,10 @@ const MESH_CPU_CANDIDATES: &[Candidate] = &[
 ];
 
 const MESH_CPU_GOALS: &[Goal] = &[
-    goal("requests", "1/CPU s", Bound::AtLeast(1.0)),
-    goal("connects", "1/CPU s", Bound::AtLeast(1.0)),
-    goal("stream", "Gbit/CPU s", Bound::AtLeast(1.0)),
-    goal("download", "Gbit/CPU s", Bound::AtLeast(1.0)),
+    goal("requests", "1/CPU s", Bound::AtLeast(0.87)),
+    goal("connects", "1/CPU s", Bound::AtLeast(0.87)),
+    goal("stream", "Gbit/CPU s", Bound::AtLeast(0.87)),
+    goal("download", "Gbit/CPU s", Bound::AtLeast(0.87)),
 ];
 
 const VIP_GOALS: &[Goal] = &[

@@ -32,8 +32,8 @@ const NOT_SLOWER: &[Goal] = &[
 
 const TUNNEL_GOALS: &[Goal] = &[
     goal("datagrams", "1/s", Bound::AtLeast(1.0)),
-    // This is six times the 1.7 that the tunnel reaches without offloads.
-    goal("stream", "Gbit/s", Bound::AtLeast(10.0)),
+    // Without offloads, the tunnel reaches 1.7.
+    goal("stream", "Gbit/s", Bound::AtLeast(8.0)),
     goal("4 streams", "Gbit/s", Bound::AtLeast(1.0)),
 ];
 

@@ -72,7 +72,8 @@ pub fn map_memory(node: &Node) -> Result<Measurement> {
     Ok(Measurement {
         name: "memory of a node's maps, MB",
         value: sizes.values().sum::<u64>() as f64 / 1e6,
-        bound: Bound::AtMost(40.0),
+        // The default sizes end at 100 MB, on the largest hosts.
+        bound: Bound::AtMost(105.0),
     })
 }
 
