@@ -64,7 +64,7 @@ bitflags::bitflags! {
         /// The packet may still have its tunnel offload flags, so only the VXLAN device can prepare it for a
         /// refusal or for another node.
         const SAVED = 1;
-        /// The same applies to a task without [`crate::EndpointFlags::LEAF`].
+        /// The packet must pass the VXLAN device if its task lacks [`crate::EndpointFlags::LEAF`].
         const LEAF_ONLY = 2;
     }
 }

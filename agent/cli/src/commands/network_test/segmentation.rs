@@ -1,8 +1,8 @@
 //! Finds a network card that loses the VXLAN packets which it should split into segments.
 //!
-//! Such a path still works, but slowly, because TCP retransmits single segments. So the test sends the same
-//! bytes as one large packet and as single segments, and looks at retransmissions. It measures no time: a slow
-//! link retransmits in neither case, and a lossy link in both.
+//! TCP through that card still works, but slowly, because it retransmits single segments. So the test sends the
+//! same bytes as one large packet and as single segments, and looks at retransmissions. It measures no time: a
+//! slow link retransmits in neither case, and a lossy link in both.
 
 use std::io;
 use std::net::SocketAddr;
