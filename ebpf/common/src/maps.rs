@@ -135,9 +135,11 @@ macro_rules! with_maps {
                 /// The value is 1 once a mesh flow has needed a substitute (SNAT) client port. Until then,
                 /// lookups try only the client's real port. It is inherited with the flows that it describes.
                 PORT_SNAT_SEEN: Array<u32>, Fixed(1), Inherited;
-                /// A flag for each TCP port, then for each UDP port. A port's flag is 1 if a flow to a VIP may
-                /// collide with a flow to a task's address. See `port_collisions.rs`.
-                COLLISION_PORTS: Array<[u8; 256]>, Fixed(512), Inherited;
+                /// The client ports of TCP at which a flow to a VIP may collide with a flow to a task's
+                /// address. See `port_marks.rs`.
+                COLLISION_PORTS: Array<[u8; 256]>, Fixed(256), Inherited;
+                /// The server ports that flows to a VIP have had: those of TCP, then those of UDP.
+                VIP_PORTS: Array<[u8; 256]>, Fixed(512), Inherited;
                 DROPS: PerCpuArray<u64>, Fixed(DROP_SLOTS), Pinned;
                 COUNTERS: PerCpuArray<u64>, Fixed(COUNTER_SLOTS), Pinned;
                 /// The tail call targets. IPv6 has separate programs, so that it gets a full stack for its
@@ -242,6 +244,7 @@ mod tests {
             ("IPSEC_SEEN", (4, 4)),
             ("PORT_SNAT_SEEN", (4, 4)),
             ("COLLISION_PORTS", (4, 256)),
+            ("VIP_PORTS", (4, 256)),
             ("ORIGINAL_DST", (4, 100)),
         ];
         assert!(

@@ -45,6 +45,7 @@ mod policy;
 mod policy_leaving;
 mod policy_rules;
 mod port_collisions;
+mod port_marks;
 mod reject;
 mod router_containers;
 mod scratch;

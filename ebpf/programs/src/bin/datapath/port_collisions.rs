@@ -14,7 +14,7 @@
 //! UDP ports never change, because peers may rely on them. Two sockets do not share a UDP port at one time,
 //! so replies get the source that the client has dialed last.
 //!
-//! `COLLISION_PORTS` marks the ports that need a search. For all other ports, a packet of an established flow
+//! `port_marks.rs` marks the ports that need a search. For all other ports, a packet of an established flow
 //! costs one array read.
 
 use skep_ebpf_common::flow_state::is_closed;
@@ -27,7 +27,8 @@ use skep_ebpf_programs::verdict::Verdict;
 use crate::family::Family;
 use crate::flows;
 use crate::global_functions::global;
-use crate::maps::{COLLISION_PORTS, ENDPOINTS, ReadMap};
+use crate::maps::{ENDPOINTS, ReadMap};
+use crate::port_marks::Mark;
 use crate::scratch::{NO_PORT, PacketScratch, Scratch};
 use crate::transmit::endpoint_key;
 
@@ -58,37 +59,23 @@ impl Scalar for Search {
     }
 }
 
-/// Returns the port's byte in `COLLISION_PORTS`. Each port has a whole byte, so that CPUs do not overwrite
-/// each other's marks.
+/// Whether a client's packet may be affected by a collision. TCP flows mark their client port when they
+/// collide. Nothing reveals the collisions of UDP, so each server port of a VIP counts.
 #[inline(always)]
-fn mark_of(protocol: u8, port_be: u16) -> Option<&'static mut u8> {
-    let row = u32::from(protocol == UDP) << 8 | u32::from(port_be >> 8);
-    // SAFETY: plain numbers that any CPU may write.
-    let marks = unsafe { &mut *COLLISION_PORTS.get_ptr_mut(row)? };
-    marks.get_mut(usize::from(port_be & 0xff))
+pub fn is_marked<A: Family>(headers: &Headers<A>) -> bool {
+    match headers.protocol {
+        TCP => Mark::collision(headers.tuple.source_port_be).is_set(),
+        UDP => Mark::vip_port(UDP, headers.tuple.destination_port_be).is_set(),
+        _ => false,
+    }
 }
 
 /// Port 0 is never marked and gets no substitute, because a flow stores 0 to say that it has none.
 #[inline(always)]
-fn set_mark(protocol: u8, port_be: u16) {
-    if let Some(mark) = mark_of(protocol, port_be)
-        && *mark == 0
-        && port_be != 0
-    {
-        *mark = 1;
+fn mark_collision(port_be: u16) {
+    if port_be != 0 {
+        Mark::collision(port_be).set();
     }
-}
-
-/// Whether a client's packet may be affected by a collision. TCP flows mark their client port when they
-/// collide. UDP flows to a VIP always mark their server port, because nothing reveals their collisions.
-#[inline(always)]
-pub fn is_marked<A: Family>(headers: &Headers<A>) -> bool {
-    let port_be = match headers.protocol {
-        TCP => headers.tuple.source_port_be,
-        UDP => headers.tuple.destination_port_be,
-        _ => return false,
-    };
-    mark_of(headers.protocol, port_be).is_some_and(|mark| *mark != 0)
 }
 
 global! {
@@ -180,13 +167,12 @@ pub fn create_flow<A: Family>(packet: &mut PacketScratch<A>) -> bool {
     packet.value.flags = FlowFlags::empty();
     packet.value.return_node = 0;
     packet.value.client_port_be = 0;
-    if packet.headers.protocol == UDP {
-        set_mark(UDP, tuple.destination_port_be);
-    } else if packet.key.client_port_be != tuple.source_port_be {
+    Mark::vip_port(packet.headers.protocol, tuple.destination_port_be).set();
+    if packet.headers.protocol == TCP && packet.key.client_port_be != tuple.source_port_be {
         packet.value.client_port_be = tuple.source_port_be;
-        set_mark(TCP, tuple.source_port_be);
+        mark_collision(tuple.source_port_be);
         // A connection from the substitute port must not take this flow for its own.
-        set_mark(TCP, packet.key.client_port_be);
+        mark_collision(packet.key.client_port_be);
     }
     flows::create(packet, FLOW_VIP)
 }
@@ -208,7 +194,7 @@ pub fn is_for_direct_connection<A: Family>(headers: &Headers<A>, flow: &mut Flow
         return has_collided;
     }
     flow.flags = FlowFlags::COLLIDED;
-    set_mark(TCP, headers.tuple.destination_port_be);
+    mark_collision(headers.tuple.destination_port_be);
     headers.segment().has_data || headers.tcp_flags & TCP_FIN != 0
 }
 

@@ -19,6 +19,7 @@ use crate::global_functions::global;
 use crate::headers::translate;
 use crate::maps::{BACKENDS, ENDPOINTS, ReadMap, VIP_COUNTERS, is_gone, is_marked, mark};
 use crate::port_collisions::{self, Search};
+use crate::port_marks::Mark;
 use crate::scratch::{NetworkScratch, PacketScratch, Scratch};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
@@ -151,6 +152,10 @@ fn hairpin_reply<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScra
 /// Sets `packet.to` if the packet is a reply in a local client's VIP flow. `vip_be` is the sender's VIP.
 #[inline(always)]
 pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, vip_be: A) -> bool {
+    // Most packets that are no reply come from a client's port, which no VIP has.
+    if !Mark::vip_port(packet.headers.protocol, packet.headers.tuple.source_port_be).is_set() {
+        return false;
+    }
     let from = packet.headers.tuple;
     flows::set_vip_key(
         packet,
