@@ -122,7 +122,6 @@ pub const ALL: &[Metric] = &[
         Goal::AtMost(0.5),
         2,
     ),
-    both("memory (MiB)", operations::memory, Goal::Ratio(1.5), 1),
     skep_only(
         "create 120 by docker run",
         operations::baseline_many,

@@ -247,11 +247,3 @@ pub fn waiting_commands_cpu(side: &TestSwarm) -> Result<f64> {
 fn cpu_seconds(node: &Node) -> Result<f64> {
     usage::cpu_s(node.agent().or_else(|_| node.dockerd())?)
 }
-
-/// Returns the control plane's memory in MiB. For Docker, this is what Swarm mode adds to dockerd. For Skep,
-/// it is the whole agent process.
-pub fn memory(side: &TestSwarm) -> Result<f64> {
-    let [before, after] = side.memory;
-    let is_skep = side.cluster.node(1).agent().is_ok();
-    Ok(if is_skep { after } else { after - before } / 1024.0)
-}

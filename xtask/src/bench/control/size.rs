@@ -28,7 +28,7 @@ pub struct Size {
     pub stress: bool,
     /// The duration of the overload.
     pub overload: Duration,
-    /// The time between a node's join and the reading of its memory. The node's network starts meanwhile.
+    /// The time between the last node's join and the first measurement. Its network starts meanwhile.
     pub settle: Duration,
     /// The time over which the cost of waiting commands is measured.
     pub cpu_sample_period: Duration,

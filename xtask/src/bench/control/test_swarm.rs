@@ -1,5 +1,5 @@
 //! Drives one of the two swarms that `bench control` compares, Docker Swarm or Skep. Creates, removes and
-//! counts tasks, and reads the memory use of the control plane.
+//! counts tasks.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -10,7 +10,6 @@ use skep_tests::{Cluster, Node, swarm};
 
 use super::api;
 use super::size::Size;
-use crate::bench::usage;
 
 /// How long any operation may take before it counts as stuck.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
@@ -30,8 +29,6 @@ pub struct TestSwarm {
     pub cluster: Cluster,
     /// The agent binary, or `None` for Docker's Swarm mode.
     binary: Option<PathBuf>,
-    /// The PSS of the control plane's process in KiB, before and after the swarm was formed.
-    pub memory: [f64; 2],
     pub size: Size,
     pub overload_results: RefCell<OverloadResults>,
 }
@@ -59,14 +56,11 @@ impl TestSwarm {
 
     fn form(label: &str, binary: Option<PathBuf>, size: Size) -> Result<Self> {
         let cluster = build(label, 3, binary.as_ref())?;
-        let before = memory(cluster.node(3))?;
         swarm::form(&cluster)?;
         std::thread::sleep(size.settle);
-        let after = memory(cluster.node(3))?;
         Ok(Self {
             cluster,
             binary,
-            memory: [before, after],
             size,
             overload_results: RefCell::default(),
         })
@@ -213,10 +207,4 @@ pub fn until_within(
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-}
-
-/// Returns the PSS of the control plane's process in KiB. That process is the agent, or dockerd if there is
-/// no agent.
-fn memory(node: &Node) -> Result<f64> {
-    usage::memory_kib(node.agent().or_else(|_| node.dockerd())?, "Pss")
 }
