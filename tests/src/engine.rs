@@ -105,7 +105,7 @@ impl Engine {
     }
 
     /// Returns the version of the installed dockerd, such as `28.5.2+dfsg4`.
-    pub(crate) fn version(self) -> Result<String> {
+    pub fn version(self) -> Result<String> {
         let mut dockerd = Command::new("dockerd");
         dockerd.env("PATH", self.search_path()?).arg("--version");
         let output = command::run(&mut dockerd, TIMEOUT)?.ok()?;

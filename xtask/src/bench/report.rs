@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets};
 use serde_json::Value;
+use skep_tests::Engine;
 
 use super::agent::Agent;
 
@@ -37,9 +38,10 @@ impl Report {
         self.files.iter().map(write).collect()
     }
 
-    /// Prints which agent was measured, and then the report.
+    /// Prints which agent and Docker Engine were measured, and then the report.
     pub fn show(&self, agent: &Agent) -> Result<()> {
-        println!("\n{agent}");
+        let engine = Engine::from_env()?.version()?;
+        println!("\n{agent} The Docker Engine is version {engine}.");
         self.print(agent.smoke)
     }
 
