@@ -30,9 +30,9 @@ pub fn run(demo: &DemoRunner<'_>, keep: bool) -> Result<()> {
     if keep {
         println!("\n(no node is killed, since the cluster is to be kept)");
     } else {
-        demo.step("5. A whole node is killed under load", || kill_node(demo))?;
+        demo.step("6. A whole node is killed under load", || kill_node(demo))?;
     }
-    demo.step("6. Scale, remove, and everything is gone", || remove(demo))
+    demo.step("7. Scale, remove, and everything is gone", || remove(demo))
 }
 
 pub fn form_swarm(demo: &DemoRunner<'_>) -> Result<String> {
