@@ -189,7 +189,7 @@ const DNS_GOALS: &[Goal] = &[
 
 pub const ALL: &[Comparison] = &[
     Comparison {
-        name: "CPU time, overlay",
+        name: "work per CPU second, overlay",
         workloads: OVERLAY_CPU_WORKLOADS,
         candidates: VXLAN_CPU_CANDIDATES,
         subject: "Skep",
@@ -198,7 +198,7 @@ pub const ALL: &[Comparison] = &[
         nic: None,
     },
     Comparison {
-        name: "CPU time, without encapsulation",
+        name: "work per CPU second, without encapsulation",
         workloads: OVERLAY_CPU_WORKLOADS,
         candidates: OVERLAY_CPU_CANDIDATES,
         subject: DIRECT,
@@ -207,7 +207,7 @@ pub const ALL: &[Comparison] = &[
         nic: None,
     },
     Comparison {
-        name: "CPU time, without tunnel TSO",
+        name: "work per CPU second, without tunnel TSO",
         workloads: &[one_thread::STREAM],
         candidates: OVERLAY_CPU_CANDIDATES,
         subject: DIRECT,
@@ -216,7 +216,7 @@ pub const ALL: &[Comparison] = &[
         nic: Some(Nic::WithoutTunnelTso),
     },
     Comparison {
-        name: "CPU time, mesh",
+        name: "work per CPU second, mesh",
         workloads: &[
             one_thread::REQUESTS,
             one_thread::CONNECTS,
@@ -230,7 +230,7 @@ pub const ALL: &[Comparison] = &[
         nic: None,
     },
     Comparison {
-        name: "CPU time, mesh without tunnel TSO",
+        name: "work per CPU second, mesh without tunnel TSO",
         workloads: &[one_thread::DOWNLOAD],
         candidates: MESH_CPU_CANDIDATES,
         subject: DIRECT,
@@ -239,7 +239,7 @@ pub const ALL: &[Comparison] = &[
         nic: Some(Nic::WithoutTunnelTso),
     },
     Comparison {
-        name: "CPU time, host firewall",
+        name: "work per CPU second, host firewall",
         workloads: OVERLAY_CPU_WORKLOADS,
         candidates: &[
             candidate("no rules", |testbed| testbed.skep.published_remote()),
