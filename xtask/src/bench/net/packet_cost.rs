@@ -1,4 +1,5 @@
-//! Shows the eBPF programs' time per packet, with few and with many services, and compares it with the goals.
+//! Shows the eBPF programs' time per packet, with few and with many services. Only their ratio has a goal,
+//! because the time depends on the machine.
 //! `ebpf/programs/tests/ebpf/benchmarks.rs` takes the measurement.
 
 use std::fs;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 use skep_tests::command;
 
 use crate::architecture::Architecture;
-use crate::bench::goal::{Bound, describe, format_ratio, goal_cells, interval_json};
+use crate::bench::goal::{Bound, format_ratio, goal_cells, interval_json};
 use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 use crate::build_agent;
@@ -24,11 +25,6 @@ const TIMEOUT: Duration = Duration::from_secs(1800);
 const SERVICE_COUNTS: [u32; 4] = [10, 100, 1000, 10_000];
 /// The goal for the cost with the most services, relative to the cost with the fewest.
 const SCALING_GOAL: Bound = Bound::AtMost(1.03);
-const GOALS: [(&str, f64); 3] = [
-    ("container to container", 200.0),
-    ("container to another node", 250.0),
-    ("new flow, task elsewhere", 300.0),
-];
 
 /// One round's measurement, as the eBPF test prints it.
 #[derive(Clone, Debug, Deserialize)]
@@ -113,11 +109,6 @@ fn growth(costs: &[Cost], packets: &str) -> Option<Median> {
     median(&ratios)
 }
 
-fn goal(packets: &str) -> Option<Bound> {
-    let found = GOALS.iter().find(|(name, _)| *name == packets);
-    found.map(|(_, max)| Bound::AtMost(*max))
-}
-
 pub fn format_table(costs: &[Cost]) -> String {
     let lines = kinds(costs).into_iter().map(|(program, packets)| {
         let medians = SERVICE_COUNTS.map(|count| median(&values(costs, packets, count)));
@@ -126,9 +117,8 @@ pub fn format_table(costs: &[Cost]) -> String {
         let growth = growth(costs, packets);
         let counted = instructions(costs, packets);
         format!(
-            "{program}: {packets}|{}|{}|{}|{}|{}",
+            "{program}: {packets}|{}|{}|{}|{}",
             cells.join("|"),
-            goal_cells(goal(packets), medians[0]),
             format_ratio(growth),
             goal_cells(Some(SCALING_GOAL), growth),
             counted.map_or("not counted here".to_string(), |count| format!(
@@ -138,9 +128,8 @@ pub fn format_table(costs: &[Cost]) -> String {
         )
     });
     let counts = SERVICE_COUNTS.map(|count| count.to_string()).join("|");
-    let head = format!(
-        "ns per packet, by services in the tables|{counts}|goal|met|most / fewest|goal|met|instructions"
-    );
+    let head =
+        format!("ns per packet, by services in the tables|{counts}|most / fewest|goal|met|instructions");
     table(&head, lines)
 }
 
@@ -155,7 +144,6 @@ pub fn json(costs: &[Cost]) -> Vec<Value> {
             "program": program,
             "packets": packets,
             "unit": "ns",
-            "goal": goal(packets).map(describe),
             "services": by_services.collect::<serde_json::Map<_, _>>(),
             "most_to_fewest": growth(costs, packets).map(interval_json),
             "instructions": instructions(costs, packets).map(interval_json),
