@@ -1,5 +1,5 @@
-//! Shows the eBPF programs' time per packet, with few and with many services. Only their ratio has a goal,
-//! because the time depends on the machine.
+//! Shows the eBPF programs' time per packet, with few and with many services. The time depends on the
+//! machine, so the goal is for the ratio of many services to few.
 //! `ebpf/programs/tests/ebpf/benchmarks.rs` takes the measurement.
 
 use std::fs;
