@@ -1,6 +1,6 @@
 //! Sends single packets to containers, virtual IPs, published ports and the outside. Each test checks the
-//! packet's destination and contents, and any reply or drop reason. One test limits the size of the programs
-//! for the kernel's verifier. See `floating_ip_packets.rs` for floating IPs.
+//! packet's destination and contents, and any reply or drop reason. See `floating_ip_packets.rs` for floating
+//! IPs.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -543,22 +543,6 @@ fn truncated_packets_change_nothing_and_are_counted() {
             Verdict::Drop(DropReason::Malformed | DropReason::RewriteFailed)
         );
         assert!(refused || length >= 52, "{length}: {:?}", outcome.verdict);
-    }
-}
-
-/// A program's load time grows with the number of instructions that the verifier processes.
-/// `src/bin/datapath/global_functions.rs` helps to reduce it.
-#[test]
-fn programs_stay_small() {
-    let mut lab = lab();
-    lab.network(APP, "fd00:3::/64", false);
-    lab.sync();
-    for (name, bytes, instructions) in lab.nodes[0].with(|d| d.programs()).expect("programs") {
-        println!("{name}: {bytes} bytes translated, {instructions} instructions verified");
-        assert!(
-            instructions < 80_000,
-            "{name}: {instructions} instructions verified"
-        );
     }
 }
 

@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use object::{Object, ObjectSection, ObjectSymbol, RelocationTarget, SectionKind, SymbolKind};
 
+use crate::single_packets::lab;
+use crate::workloads::APP;
+
 /// The kernel's limits: `MAX_BPF_STACK`, `MAX_USED_MAPS` and `MAX_CALL_FRAMES`.
 const STACK_LIMIT: u32 = 512;
 const MAP_LIMIT: usize = 64;
@@ -187,4 +190,20 @@ fn programs_leave_room_in_the_verifier() {
     // If no program, chain or map were found, the test could not fail.
     let is_large = |usage: &Usage| usage.stack.0 > STACK_LIMIT / 2 && usage.maps.len() > MAP_LIMIT / 2;
     assert!(programs.len() > 10 && programs.iter().any(|(_, usage)| is_large(usage)));
+}
+
+/// A program's load time grows with the number of instructions that the verifier processes.
+/// `src/bin/datapath/global_functions.rs` helps to reduce it.
+#[test]
+fn programs_stay_small() {
+    let mut lab = lab();
+    lab.network(APP, "fd00:3::/64", false);
+    lab.sync();
+    for (name, bytes, instructions) in lab.nodes[0].with(|d| d.programs()).expect("programs") {
+        println!("{name}: {bytes} bytes translated, {instructions} instructions verified");
+        assert!(
+            instructions < 80_000,
+            "{name}: {instructions} instructions verified"
+        );
+    }
 }
