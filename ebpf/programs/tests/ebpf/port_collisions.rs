@@ -4,6 +4,8 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 
+use aya::maps::{Array, Map, MapData};
+use skep_ebpf_common::maps;
 use skep_ebpf_loader::*;
 
 use crate::forger::{self, Forger, Kind, TASK_ISN, forge};
@@ -222,4 +224,20 @@ fn udp_replies_come_from_the_address_that_was_dialed_last() {
             assert_eq!(source, SocketAddr::from((to, PORT)));
         }
     }
+}
+
+/// Without its mark, a reply keeps the task's address. That shows that unmarked ports skip the search.
+#[test]
+fn only_packets_from_a_marked_port_are_searched() {
+    let mut lab = forger::lab(8192);
+    let pinned = MapData::from_pin(lab.nodes[0].pin(maps::VIP_PORTS)).expect("pinned");
+    let mut marks: Array<_, [u8; 256]> = Map::Array(pinned).try_into().expect("typed");
+    forge(&mut lab, |forger| {
+        assert!(forger.container(40_000, forger::VIP, Kind::Udp));
+        assert_eq!(forger.reply_to_container(40_000, Kind::Udp), forger::VIP);
+        for row in 0..marks.len() {
+            marks.set(row, [0; 256], 0).expect("clear");
+        }
+        assert_eq!(forger.reply_to_container(40_000, Kind::Udp), app(10));
+    });
 }
