@@ -23,8 +23,18 @@ fn counters() -> &'static [AtomicU8] {
     COUNTERS.get().copied().unwrap_or_default()
 }
 
+/// Whether the program has counters.
+///
+/// # Panics
+/// If it has none although `instrument.sh` was used. The search would otherwise pass without guidance.
 pub fn is_instrumented() -> bool {
-    !counters().is_empty()
+    let has_counters = !counters().is_empty();
+    let wrapper = std::env::var("RUSTC_WORKSPACE_WRAPPER");
+    assert!(
+        has_counters || !wrapper.is_ok_and(|path| path.ends_with("instrument.sh")),
+        "this program has no coverage counters: instrument.sh must name the fuzzed crate"
+    );
+    has_counters
 }
 
 /// For each edge, one bit for each order of magnitude (1, 2 to 3, 4 to 7, ...) that its counter has had after
