@@ -51,6 +51,13 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # A cache cannot be changed, so each run saves its own, and starts with the newest.
+      - name: Keep the inputs that have reached new code
+        uses: actions/cache@v4
+        with:
+          path: target/searches/fuzz-*-finds.txt
+          key: fuzz-finds-${{ github.run_id }}
+          restore-keys: fuzz-finds-
       - name: Make the Debian image
         run: docker build --tag skep-build .github
       - name: Fuzz
