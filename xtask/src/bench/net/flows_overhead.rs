@@ -1,21 +1,18 @@
-//! Shows how much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a busy
-//! machine, this metric is more reliable than throughput. See `ebpf/programs/tests/ebpf/benchmarks.rs` for the
-//! measurement itself.
+//! Shows how much longer the eBPF programs need for each packet while somebody reads `skep flows`. The time
+//! depends on the machine, so it has no goal. The comparisons "watched" have the goals for throughput.
+//! `ebpf/programs/tests/ebpf/benchmarks.rs` takes the measurement.
 
 use anyhow::Result;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::packet_cost::measure;
-use crate::bench::goal::{Bound, describe, goal_cells, interval_json, verdict};
+use crate::bench::goal::interval_json;
 use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 
 /// The name that `--only` matches.
 pub const NAME: &str = "watched, programs";
-/// In ns. This is 2 % of 1 us, the minimum time that the kernel needs for a packet from one container to
-/// another.
-const MAX_OVERHEAD: Bound = Bound::AtMost(20.0);
 
 /// A pair of consecutive measurements, without and with a reader.
 #[derive(Clone, Debug, Deserialize)]
@@ -49,13 +46,9 @@ pub fn format_table(costs: &[Cost]) -> String {
         let (low, high) = added.map_or((f64::NAN, f64::NAN), |added| (added.low, added.high));
         let before = value(before);
         let more = value(added);
-        let judged = goal_cells(Some(MAX_OVERHEAD), added);
-        format!("{name}|{before:.0}|{more:.0} ({low:.0} to {high:.0})|{judged}")
+        format!("{name}|{before:.0}|{more:.0} ({low:.0} to {high:.0})")
     });
-    table(
-        "ns per packet while somebody watches|unwatched|more|goal|met",
-        lines,
-    )
+    table("ns per packet while somebody watches|unwatched|more", lines)
 }
 
 pub fn json(costs: &[Cost]) -> Vec<Value> {
@@ -65,8 +58,6 @@ pub fn json(costs: &[Cost]) -> Vec<Value> {
             "unit": "ns",
             "unwatched": before.map(interval_json),
             "more": added.map(interval_json),
-            "goal": describe(MAX_OVERHEAD),
-            "met": verdict(Some(MAX_OVERHEAD), added),
         })
     });
     all.collect()
@@ -89,6 +80,6 @@ mod tests {
             (name, before.unwrap().value, added.unwrap().value),
             ("call", 200.0, 10.0)
         );
-        assert!(format_table(&costs).contains("open"));
+        assert!(format_table(&costs).contains("10 (10 to 30)"));
     }
 }
