@@ -139,7 +139,8 @@ pub const ALL: &[Metric] = &[
     both(
         "leader killed to next write",
         faults::leader_to_write,
-        Goal::AtMost(1.5),
+        // The election alone takes 2.5 to 3.1 s (`control/manager/src/raft/timing.rs`).
+        Goal::AtMost(3.5),
         usize::MAX,
     )
     .slow(),
