@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use skep_common::{chain, next_connection};
 use skep_model::{CertClaims, MAX_MESSAGE_SIZE};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
@@ -58,6 +58,9 @@ const UNAUTHENTICATED_MAX_RESETS: usize = 4;
 const ADDRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Capacity of each queue of accepted connections that wait for a server.
 const ACCEPT_QUEUE_SIZE: usize = 16;
+/// The kernel lowers this to `net.core.somaxconn`. All nodes connect at once after an election, and a node
+/// whose SYN is dropped takes the leader for unreachable.
+const BACKLOG: u32 = 65_535;
 /// How many times [`bind`] retries a port that is in use, and the delay before each retry.
 const BIND_RETRIES: u32 = 30;
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -77,13 +80,23 @@ pub struct ServerError {
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
     let mut retries = 0..BIND_RETRIES;
     loop {
-        match TcpListener::bind(address).await {
+        match listen(address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries.next().is_some() => {
                 tokio::time::sleep(BIND_RETRY_DELAY).await;
             }
             bound => return bound.map_err(|source| ServerError { address, source }),
         }
     }
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 pub type Stream = Closable<TlsStream<TcpStream>>;
@@ -397,6 +410,16 @@ mod tests {
             drop(former);
         });
         bound.unwrap();
+    }
+
+    #[tokio::test]
+    async fn connections_wait_in_the_backlog_of_a_busy_manager() {
+        let listener = bind((std::net::Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        // A closed connection stays in the backlog. The standard library's backlog holds 128.
+        for _ in 0..500 {
+            std::net::TcpStream::connect_timeout(&address, SESSION_TIMEOUT).unwrap();
+        }
     }
 
     #[tokio::test(start_paused = true)]
