@@ -162,10 +162,18 @@ pub enum Kind {
 #[derive(Clone)]
 enum Route {
     Direct,
-    /// Through the manager at this address.
-    Relay(String),
+    Relay(Relay),
     /// Directly, or else through one of the managers at these addresses.
     Any(Vec<String>),
+}
+
+/// A route through one manager to its leader.
+#[derive(Clone)]
+pub struct Relay {
+    /// The address of the manager that relays.
+    pub through: String,
+    /// The address of the only leader that the connection may reach, or [`ANY_MANAGER`].
+    pub leader: String,
 }
 
 /// Creates gRPC channels to managers.
@@ -209,7 +217,7 @@ impl Dialer {
     }
 
     /// Returns a dialer for a node's session. Its connections record the time of each read in `last_read`.
-    pub fn for_session(&self, last_read: &LastRead, relay: Option<&str>) -> Dialer {
+    pub fn for_session(&self, last_read: &LastRead, relay: Option<Relay>) -> Dialer {
         Dialer {
             kind: Kind::Session,
             last_read: Some(last_read.clone()),
@@ -217,10 +225,9 @@ impl Dialer {
         }
     }
 
-    /// With `relay`, connections pass through the manager at that address, and end at its leader.
-    pub fn with_relay(&self, relay: Option<&str>) -> Dialer {
+    pub fn with_relay(&self, relay: Option<Relay>) -> Dialer {
         Dialer {
-            route: relay.map_or(Route::Direct, |relay| Route::Relay(relay.to_string())),
+            route: relay.map_or(Route::Direct, Route::Relay),
             ..self.clone()
         }
     }
@@ -291,7 +298,7 @@ impl Dialer {
         let address = self.trust.dial_address(&address);
         let connecting = async {
             let stream: ByteStream = match &self.route {
-                Route::Relay(relay) => self.connect_relay(relay, name).await?,
+                Route::Relay(relay) => self.connect_relay(&relay.through, &relay.leader).await?,
                 Route::Any(relays) if !relays.is_empty() => self.connect_any(address, relays, name).await?,
                 Route::Any(_) | Route::Direct => Box::new(self.connect(address).await?),
             };
@@ -327,7 +334,7 @@ impl Dialer {
         }
     }
 
-    /// Asks the manager at `relay` for a connection to the manager `name`. Returns when that is open.
+    /// Asks the manager at `relay` for a connection to the target `name`. Returns when that is open.
     async fn connect_relay(&self, relay: &str, name: &str) -> Result<ByteStream, DialError> {
         let relay = self.trust.dial_address(relay);
         let stream = Box::new(self.connect(relay).await?);

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use super::channel::{ANY_MANAGER, Credentials, Dialer, SESSION_TIMEOUT, Trust, describe_status};
+use super::channel::{ANY_MANAGER, Credentials, Dialer, Relay, SESSION_TIMEOUT, Trust, describe_status};
 use super::connection_gate::LastRead;
 use super::denial::{self, Removal};
 use super::secret_contents::ContentCache;
@@ -303,12 +303,13 @@ impl SessionClient {
         failure: Option<&String>,
     ) -> Result<OpenOutcome, Status> {
         if let Some(failure) = failure.filter(|_| self.may_relay()) {
-            let session = self.open_relayed(leader, relay).await;
+            let session = self.open_relayed(leader, relay, failure).await;
             return session.ok_or_else(|| Status::unavailable(failure));
         }
         match self.open(leader, None).await {
             Err(status) if status.code() == Code::Unavailable && self.may_relay() => {
-                self.open_relayed(leader, relay).await.ok_or(status)
+                let failure = describe_status(&status);
+                self.open_relayed(leader, relay, &failure).await.ok_or(status)
             }
             opened => opened,
         }
@@ -318,12 +319,19 @@ impl SessionClient {
         self.disconnected_at.elapsed() >= RELAY_DELAY
     }
 
-    async fn open_relayed(&mut self, leader: &str, relay: &str) -> Option<OpenOutcome> {
-        let opened = self.open(leader, Some(relay)).await;
+    /// `failure` says why the direct connection has failed. The relay refuses if it has another leader by now,
+    /// because this node may reach that one directly.
+    async fn open_relayed(&mut self, leader: &str, relay: &str, failure: &str) -> Option<OpenOutcome> {
+        let route = Relay {
+            through: relay.to_string(),
+            leader: leader.to_string(),
+        };
+        let opened = self.open(leader, Some(route)).await;
         match &opened {
             Ok(_) => tracing::warn!(
                 leader,
                 relay,
+                failure,
                 "this node reaches the leader only through another manager"
             ),
             Err(status) => tracing::debug!(leader, relay, %status, "a relayed session did not open"),
@@ -331,7 +339,7 @@ impl SessionClient {
         opened.ok()
     }
 
-    fn link(&mut self, address: &str, relay: Option<&str>) -> Result<Link, Status> {
+    fn link(&mut self, address: &str, relay: Option<Relay>) -> Result<Link, Status> {
         if let Some(link) = self.links.remove(address).filter(|_| relay.is_none()) {
             link.last_read.touch();
             return Ok(link);
@@ -343,7 +351,8 @@ impl SessionClient {
         Ok(Link { channel, last_read })
     }
 
-    async fn open(&mut self, address: &str, relay: Option<&str>) -> Result<OpenOutcome, Status> {
+    async fn open(&mut self, address: &str, relay: Option<Relay>) -> Result<OpenOutcome, Status> {
+        let is_direct = relay.is_none();
         let link = self.link(address, relay)?;
         let mut client = DispatcherClient::new(link.channel.clone())
             .max_decoding_message_size(MAX_MESSAGE_SIZE)
@@ -378,7 +387,7 @@ impl SessionClient {
             reason = until_replaced(&self.managers, address, &link.last_read) => return Err(Status::unavailable(reason)),
             () = tokio::time::sleep(OPEN_TIMEOUT) => return Err(Status::deadline_exceeded("the manager did not open the session in time")),
         };
-        if matches!(opened, OpenOutcome::Redirect(_)) && relay.is_none() {
+        if matches!(opened, OpenOutcome::Redirect(_)) && is_direct {
             self.links.insert(address.to_string(), link);
         }
         Ok(opened)

@@ -7,10 +7,10 @@
 //!   └─────────────────────── TLS, HTTP/2 ──────────────────────┘
 //! ```
 //!
-//! The node sends a length byte and the target's node id, or [`ANY_MANAGER`] for the leader. The manager
-//! responds with one byte when it has connected. It then only copies bytes, and only to a manager. It first
-//! sends the node's IP address as 16 bytes, because the leader detects cloned nodes by their addresses. The
-//! target accepts that only from a manager.
+//! The node sends a length byte and the target: a node id, the leader's `host:port`, or [`ANY_MANAGER`] for
+//! any leader. The manager responds with one byte when it has connected. It then only copies bytes, and only to
+//! a manager. It first sends the node's IP address as 16 bytes, because the leader detects cloned nodes by
+//! their addresses. The target accepts that only from a manager.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
@@ -27,7 +27,7 @@ use crate::rpc::byte_stream::Duplex;
 use crate::rpc::channel::{ANY_MANAGER, SESSION_TIMEOUT};
 
 /// Copies bytes between a node and its target until the connection ends. It counts as one of the node's
-/// sessions, or as a transfer if the node names the target.
+/// sessions, or as a transfer if the target is a node id.
 ///
 /// # Errors
 /// Fails if the caller is not a node of the swarm or has too many connections, if the target is no
@@ -41,7 +41,7 @@ pub async fn run(
     let authorizer = &server.authorizer;
     authorizer.admit(claims, Access::Node).map_err(io::Error::other)?;
     let name = timeout(SESSION_TIMEOUT, read_target(&mut node)).await??;
-    let class = if name == ANY_MANAGER {
+    let class = if name == ANY_MANAGER || name.contains(':') {
         Class::Session
     } else {
         Class::Transfer
@@ -69,7 +69,8 @@ async fn read_target(node: &mut impl Duplex) -> io::Result<String> {
 async fn dial(server: &ServerState, name: &str) -> io::Result<impl Duplex + use<>> {
     let _permit = server.relay_dials.acquire().await;
     let group = &server.group;
-    let leader = group.other_leader().filter(|_| name == ANY_MANAGER);
+    let is_target = |leader: &Leader| name == ANY_MANAGER || name == server.address_of(leader);
+    let leader = group.other_leader().filter(is_target);
     let target = leader.as_ref().map(Leader::member).or_else(|| {
         let membership = group.membership();
         let mut members = membership.nodes().map(|(_, member)| member);

@@ -13,6 +13,7 @@ use tracing::Instrument;
 use super::authorization::{caller, source};
 use super::node_limits::Budget;
 use super::{ServerState, first_message};
+use crate::raft::group::Leader;
 use crate::raft::rollback_detection::check_node_index;
 use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
@@ -50,11 +51,15 @@ fn wrap_message(message: ManagerMessage) -> ManagerToNode {
 impl ServerState {
     fn redirect(&self) -> Redirect {
         let leader = self.group.leader().borrow().clone();
-        let overrides = self.group.peers().dialer().overrides();
-        let address = leader.map(|leader| overrides.resolve(&leader.node_id, &leader.address));
         Redirect {
-            leader: address.unwrap_or_default(),
+            leader: leader.map(|leader| self.address_of(&leader)).unwrap_or_default(),
         }
+    }
+
+    /// Returns the `host:port` to which this manager redirects nodes.
+    pub(super) fn address_of(&self, leader: &Leader) -> String {
+        let overrides = self.group.peers().dialer().overrides();
+        overrides.resolve(&leader.node_id, &leader.address)
     }
 }
 

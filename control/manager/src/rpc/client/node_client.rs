@@ -16,7 +16,9 @@ use tonic::{Code, Request, Status, Streaming};
 use crate::ca::Identity;
 use crate::ca::authority::{AuthorityError, generate_csr};
 use crate::rpc::byte_stream::{ByteStream, CHUNK_QUEUE_SIZE, Side, join_streams};
-use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, describe_status, request_with_timeout};
+use crate::rpc::channel::{
+    ANY_MANAGER, Credentials, Dialer, Relay, Trust, describe_status, request_with_timeout,
+};
 use crate::rpc::wire::ca_client::CaClient;
 use crate::rpc::wire::control_client::ControlClient;
 use crate::rpc::wire::logs_client::LogsClient;
@@ -94,7 +96,10 @@ impl NodeClient {
                 if remaining.is_zero() {
                     return Err(ClientError::Unreachable { last: last_error });
                 }
-                let dialer = self.dialer.with_relay(is_relay.then_some(&address));
+                let dialer = self.dialer.with_relay(is_relay.then(|| Relay {
+                    through: address.clone(),
+                    leader: ANY_MANAGER.to_string(),
+                }));
                 let channel = match dialer.channel(&address, ANY_MANAGER) {
                     Ok(channel) => channel,
                     Err(error) => {

@@ -403,6 +403,38 @@ async fn a_node_waits_only_once_for_a_leader_that_drops_its_connections() {
 }
 
 #[skep_sim_kernel::test]
+async fn a_node_that_waited_for_a_former_leader_connects_directly_to_the_new_one() {
+    // A manager that wins the election relays nothing, so the test repeats until the other one wins.
+    loop {
+        let [one, two, three] = three_managers().await;
+        let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+        let address = free_address();
+        let silent = TcpListener::bind(address).await.unwrap();
+        let mut credentials = credentials(&joined.unwrap().identity, vec![two.listen.to_string()]);
+        credentials.local_manager = Some((one.listen.to_string(), address.to_string()));
+        let status = hello();
+        let mut handle = start_session(SessionConfig { credentials, status });
+        let connection = silent.accept().await.unwrap();
+        one.running.cut_off(true);
+        until("another manager leads", || two.leads() || three.leads()).await;
+        sleep(Duration::from_secs(1)).await;
+        drop(connection);
+        let manager = loop {
+            if let SessionEvent::Connected { manager } = next(&mut handle).await {
+                break manager;
+            }
+        };
+        let is_follower = three.leads();
+        let leader = if is_follower { &three } else { &two };
+        assert_eq!(manager, leader.listen.to_string());
+        stop_all([one, two, three]).await;
+        if is_follower {
+            return;
+        }
+    }
+}
+
+#[skep_sim_kernel::test]
 async fn a_node_that_cannot_reach_the_leader_leaves_through_a_follower() {
     let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
