@@ -1,12 +1,14 @@
-//! Runs at most one pull at a time for each image. Defines the timeout for an unresponsive registry, and how
-//! long pulls are skipped after a timeout. The timeout is shorter if the node can do without the pull.
+//! Runs at most one pull and one inspection at a time for each image. Defines the timeout for an unresponsive
+//! registry, and how long pulls are skipped after a timeout. The timeout is shorter if the node can do without
+//! the pull.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, WeakShared};
+use futures_util::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use skep_host::error_format::chain;
 use tokio::time::Instant;
@@ -24,7 +26,28 @@ pub const REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// wait for the timeout.
 const REFRESH_BACKOFF: Duration = Duration::from_secs(30);
 
-type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
+type Call<T> = BoxFuture<'static, Result<T, Arc<EngineError>>>;
+
+/// The calls in flight, by key.
+struct SharedCalls<K, T>(Mutex<HashMap<K, WeakShared<Call<T>>>>);
+
+impl<K: Eq + Hash, T: Clone> SharedCalls<K, T> {
+    fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    /// Joins the call that has this key, or starts one. A call is cancelled when its last waiter is dropped.
+    fn join(&self, key: K, start: impl FnOnce(&K) -> Call<T>) -> Shared<Call<T>> {
+        let mut in_flight = self.0.lock();
+        in_flight.retain(|_, call| call.upgrade().is_some_and(|call| call.peek().is_none()));
+        let joined = in_flight.get(&key).and_then(WeakShared::upgrade);
+        joined.unwrap_or_else(|| {
+            let call = start(&key).shared();
+            in_flight.extend(call.downgrade().map(|weak| (key, weak)));
+            call
+        })
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
@@ -43,7 +66,8 @@ pub struct Pulls {
     /// See [`REFRESH_IDLE_TIMEOUT`] and [`REFRESH_BACKOFF`].
     refresh_idle_timeout: Duration,
     refresh_backoff: Duration,
-    in_flight: Mutex<HashMap<Key, WeakShared<Pull>>>,
+    pulls: SharedCalls<Key, ()>,
+    inspections: SharedCalls<String, bool>,
     timed_out: Arc<Mutex<HashMap<String, Instant>>>,
     /// The next idle timeout of each missing image whose last pull has timed out.
     idle_timeouts: Arc<Mutex<HashMap<String, Duration>>>,
@@ -54,7 +78,8 @@ impl Default for Pulls {
         Self {
             refresh_idle_timeout: REFRESH_IDLE_TIMEOUT,
             refresh_backoff: REFRESH_BACKOFF,
-            in_flight: Mutex::default(),
+            pulls: SharedCalls::new(),
+            inspections: SharedCalls::new(),
             timed_out: Arc::default(),
             idle_timeouts: Arc::default(),
         }
@@ -62,6 +87,19 @@ impl Default for Pulls {
 }
 
 impl Pulls {
+    /// Like [`Engine::has_image`], but joins an inspection that is in flight. With containerd's image store, each
+    /// one costs the Engine tens of milliseconds of CPU time.
+    ///
+    /// # Errors
+    /// Returns the inspection's [`EngineError`].
+    pub async fn has_image(&self, engine: &Engine, image: &str) -> Result<bool, Arc<EngineError>> {
+        let inspect = |image: &String| {
+            let (engine, image) = (engine.clone(), image.clone());
+            async move { engine.has_image(&image).await.map_err(Arc::new) }.boxed()
+        };
+        self.inspections.join(image.to_string(), inspect).await
+    }
+
     /// Joins the in-flight pull of this image, or starts one. The pull is cancelled when its last waiter is
     /// dropped.
     ///
@@ -79,17 +117,8 @@ impl Pulls {
             return Ok(());
         }
         let key = (image.to_string(), auth.map(str::to_string), purpose);
-        let pull = {
-            let mut in_flight = self.in_flight.lock();
-            in_flight.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
-            let joined = in_flight.get(&key).and_then(WeakShared::upgrade);
-            joined.unwrap_or_else(|| {
-                let pull = self.start(engine.clone(), key.clone()).shared();
-                in_flight.extend(pull.downgrade().map(|weak| (key, weak)));
-                pull
-            })
-        };
-        pull.await
+        let start = |key: &Key| self.start(engine.clone(), key.clone());
+        self.pulls.join(key, start).await
     }
 
     fn is_backing_off(&self, image: &str) -> bool {
@@ -98,7 +127,7 @@ impl Pulls {
         timed_out.contains_key(image)
     }
 
-    fn start(&self, engine: Engine, (image, auth, purpose): Key) -> Pull {
+    fn start(&self, engine: Engine, (image, auth, purpose): Key) -> Call<()> {
         let timed_out = self.timed_out.clone();
         let next_timeouts = self.idle_timeouts.clone();
         let idle_timeout = match purpose {

@@ -1,6 +1,7 @@
 //! Carries out one step of a task. Each kind of step has a file in `worker/`. This file holds what the steps
 //! share, and decides which errors of the Engine end the task and which are retried.
 
+use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -174,9 +175,9 @@ fn retry(error: &EngineError) -> Outcome {
 }
 
 /// Rejects the task if the Engine refused the request. Other errors are retried.
-fn reject_or_retry(error: EngineError) -> Outcome {
-    match error {
-        EngineError::Refused { message, .. } => rejected(message),
-        error => retry(&error),
+fn reject_or_retry(error: impl Borrow<EngineError>) -> Outcome {
+    match error.borrow() {
+        EngineError::Refused { message, .. } => rejected(message.clone()),
+        error => retry(error),
     }
 }

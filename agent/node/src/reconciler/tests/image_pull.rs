@@ -34,6 +34,21 @@ async fn only_a_tag_is_pulled_again_and_a_refusal_leaves_the_local_image_in_use(
 }
 
 #[tokio::test(start_paused = true)]
+async fn tasks_that_are_assigned_together_share_an_inspection_of_their_image() {
+    const INSPECT: &str = "GET /images/local/json";
+    let node = Node::start(&[]);
+    sleep(SETTLE_TIME).await;
+    node.engine.script().delay = Duration::from_millis(50);
+    for (count, ids) in [(1, ["a", "b", "c"]), (2, ["d", "e", "f"])] {
+        ids.iter().for_each(|id| assign_image(&node, id, "local"));
+        for id in ids {
+            node.reaches(id, Running, SHORT_TIMEOUT).await;
+        }
+        assert_eq!(node.engine.count(INSPECT), count);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_silent_pull_is_skipped_for_a_local_image_and_otherwise_retried_for_longer() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(PULL.into());

@@ -15,8 +15,8 @@ impl Worker {
     pub(super) async fn fetch_image(&self, task: &TaskAssignment) -> Result<Option<String>, Outcome> {
         let spec = &task.spec.container;
         let present = self
-            .engine
-            .has_image(spec.engine_image())
+            .pulls
+            .has_image(&self.engine, spec.engine_image())
             .await
             .map_err(reject_or_retry)?;
         if present && (spec.local_image.is_some() || image_pull::is_pinned(&spec.image)) {
