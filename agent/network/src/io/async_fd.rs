@@ -3,8 +3,20 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use nix::sys::socket::{AddressFamily, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, socket};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+/// Opens a netlink socket that receives the multicast groups in the bit mask `groups`.
+///
+/// # Errors
+/// When the kernel lacks the protocol, or the process may not listen.
+pub fn subscribe_netlink(protocol: SockProtocol, groups: u32) -> io::Result<AsyncFd<OwnedFd>> {
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;
+    bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
+    register_readable(socket)
+}
 
 /// # Errors
 /// When tokio cannot watch the socket.

@@ -5,14 +5,12 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
-};
+use nix::sys::socket::{MsgFlags, SockProtocol, recv};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::firewall::core::nft_events::{RuleLossDetector, adds_foreign_rule};
-use crate::io::async_fd::register_readable;
+use crate::io::async_fd::subscribe_netlink;
 
 /// The bit mask of the netlink multicast group NFNLGRP_NFTABLES.
 const GROUP: u32 = 1 << 6;
@@ -31,12 +29,8 @@ impl NftEvents {
     /// # Errors
     /// When the kernel has no nftables, or the process lacks CAP_NET_ADMIN.
     pub fn open() -> io::Result<Self> {
-        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let netfilter = SockProtocol::NetlinkNetFilter;
-        let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, netfilter)?;
-        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, GROUP))?;
         Ok(Self {
-            socket: register_readable(socket)?,
+            socket: subscribe_netlink(SockProtocol::NetlinkNetFilter, GROUP)?,
             detector: RuleLossDetector::default(),
             is_table_changed: false,
             has_new_rules: true,

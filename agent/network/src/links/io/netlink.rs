@@ -4,28 +4,33 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkMessage;
 use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
-use rtnetlink::{Handle, MulticastGroup, RouteMessageBuilder, new_connection, new_multicast_connection};
+use nix::sys::socket::{MsgFlags, SockProtocol, recv};
+use rtnetlink::{Handle, MulticastGroup, RouteMessageBuilder, new_connection};
 use skep_common::FileError;
 use skep_host::error_format::chain;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use crate::core::constants::ROUTE_PROTOCOL;
+use crate::io::async_fd::subscribe_netlink;
 use crate::links::core::interfaces::{Link, Snapshot};
 use crate::links::io::parse::{
     is_bridge, is_floating_ip, read_hops, read_link, read_route, read_route_v6, read_subnet,
 };
 
-/// The pause before subscribing to rtnetlink events again after their stream has ended.
-const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
+/// The pause after a failure to receive rtnetlink events.
+const RECEIVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
@@ -85,19 +90,18 @@ impl Links {
     /// When the socket cannot be opened.
     pub fn watch() -> Result<watch::Receiver<u64>, LinkError> {
         let (changes, receiver) = watch::channel(0);
-        let mut messages = subscribe()?;
+        let socket = subscribe().map_err(LinkError::Open)?;
         tokio::spawn(async move {
+            // Messages are not decoded, because each container causes dozens. The kernel discards the part
+            // that does not fit into the buffer.
+            let discard = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut [0], MsgFlags::empty())?);
             while !changes.is_closed() {
-                // The kernel ends the stream when there are too many events at once, so the task subscribes
-                // again.
-                if messages.next().await.is_none() {
-                    sleep(RESUBSCRIBE_DELAY).await;
-                    match subscribe() {
-                        Ok(stream) => messages = stream,
-                        Err(error) => {
-                            tracing::warn!(error = %chain(&error), "cannot subscribe to interface changes")
-                        }
-                    }
+                // ENOBUFS means that events were lost. The socket still works.
+                if let Err(error) = socket.async_io(Interest::READABLE, discard).await
+                    && error.raw_os_error() != Some(libc::ENOBUFS)
+                {
+                    tracing::warn!(error = %chain(&error), "cannot receive interface changes");
+                    sleep(RECEIVE_RETRY_DELAY).await;
                 }
                 changes.send_modify(|count| *count += 1);
             }
@@ -273,7 +277,7 @@ pub(crate) fn connect() -> Result<Handle, LinkError> {
     Ok(handle)
 }
 
-fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static, LinkError> {
+fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
     let groups = [
         MulticastGroup::Link,
         MulticastGroup::Ipv4Ifaddr,
@@ -283,9 +287,8 @@ fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static,
         MulticastGroup::Ipv4Rule,
         MulticastGroup::Ipv6Rule,
     ];
-    let (connection, _handle, messages) = new_multicast_connection(&groups).map_err(LinkError::Open)?;
-    tokio::spawn(connection);
-    Ok(messages)
+    let mask = groups.map(|group| 1 << (group as u32 - 1)).iter().sum();
+    subscribe_netlink(SockProtocol::NetlinkRoute, mask)
 }
 
 pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {
@@ -319,5 +322,49 @@ pub fn netlink_error<T: ToString + ?Sized>(
         operation,
         object,
         source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::io::test_namespace;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn watch_reports_changes_also_after_an_overflow() {
+        let scripts = [
+            // The watcher cannot run meanwhile, so these events overflow its socket.
+            "seq 5000 | sed 's/.*/route add 192.0.2.1 dev lo metric &/' | ip -batch -",
+            "ip link set lo mtu 1400",
+            "ip rule add from 192.0.2.1 table 7",
+            "ip -6 rule add from 2001:db8::1 table 7",
+        ];
+        let test = async {
+            let mut changes = Links::watch().unwrap();
+            for script in scripts {
+                assert!(
+                    Command::new("sh")
+                        .args(["-ec", script])
+                        .status()
+                        .unwrap()
+                        .success()
+                );
+                let changed = timeout(Duration::from_secs(60), changes.changed()).await;
+                changed.expect(script).unwrap();
+                while timeout(Duration::from_millis(100), changes.changed())
+                    .await
+                    .is_ok()
+                {}
+            }
+        };
+        test_namespace::run("", || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(test);
+        });
     }
 }
