@@ -62,8 +62,13 @@ use nat_removal::NatRemoval;
 use supervisor::Supervisor;
 use worker::{Outcome, Worker, task_span};
 
-/// How often all containers are listed, regardless of events.
-const RELIST_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the reconciler checks that the Engine responds.
+const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often such a check lists all containers while nothing is stuck, in case an event was lost. With
+/// containerd's image store, the Engine needs milliseconds of CPU time for each entry, because it looks up the
+/// image (moby daemon/list.go, `refreshImage`).
+const RELIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A create or start call stops counting towards [`parallel_starts`] after this time. Such a call may hang
 /// because its volume's server is down.
@@ -89,6 +94,7 @@ struct Reconciler {
     supervisor: Supervisor,
     backoffs: BTreeMap<TaskId, Backoff>,
     started: Instant,
+    listed_at: Instant,
     /// The actions in flight. Each returns its task and its outcome.
     actions: JoinSet<(TaskId, Outcome)>,
     /// The tasks for which files may have been created on this host.
@@ -160,6 +166,7 @@ impl Reconciler {
             observed: Observed::default(),
             backoffs: BTreeMap::new(),
             started: Instant::now(),
+            listed_at: Instant::now(),
             actions: JoinSet::new(),
             tasks_with_files: BTreeSet::new(),
             file_scan: JoinSet::new(),
@@ -216,7 +223,7 @@ impl Reconciler {
 
     /// Runs the main loop while the Engine responds. Returns the error that ended it.
     async fn run_connected(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
-        let mut relist_at = Instant::now() + RELIST_INTERVAL;
+        let mut engine_check_at = Instant::now() + ENGINE_CHECK_INTERVAL;
         let mut exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
         let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
         loop {
@@ -252,11 +259,11 @@ impl Reconciler {
                     exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
                     Ok(())
                 }
-                () = sleep_until(relist_at) => {
-                    let listed = self.relist().await;
+                () = sleep_until(engine_check_at) => {
+                    let checked = self.check_engine().await;
                     // The pause begins now, so that a slow Engine has time for its other work.
-                    relist_at = Instant::now() + RELIST_INTERVAL;
-                    listed
+                    engine_check_at = Instant::now() + ENGINE_CHECK_INTERVAL;
+                    checked
                 }
             };
             if let Err(error) = result {

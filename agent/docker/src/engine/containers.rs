@@ -107,6 +107,14 @@ impl Engine {
             .collect())
     }
 
+    /// Checks that the Engine can list containers, at the cost of one entry.
+    pub async fn probe(&self) -> Result<(), EngineError> {
+        let docker = self.client("list", "containers")?;
+        let options = ListContainersOptionsBuilder::default().limit(1);
+        let call = docker.list_containers(Some(options.build()));
+        self.read("list", "containers", call).await.map(drop)
+    }
+
     /// Returns the container if it exists and belongs to a task.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
         Ok(if_exists(self.inspect(id).await)?.and_then(container_state::from_inspect))

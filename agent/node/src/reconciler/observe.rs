@@ -7,15 +7,17 @@ use skep_docker::engine::{ContainerEvent, EngineError};
 use skep_host::error_format::chain;
 use skep_model::NodeDescription;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use super::Reconciler;
 use super::events::{self, Event};
 use super::inspections::Inspection;
+use super::{RELIST_INTERVAL, Reconciler};
 use crate::core::container_list::{needs_inspection, old_data_root, without_inspection};
 use crate::core::self_report::Component;
 
 impl Reconciler {
-    pub(super) async fn relist(&mut self) -> Result<(), EngineError> {
+    /// Checks that the Engine responds, and lists all containers if that is due.
+    pub(super) async fn check_engine(&mut self) -> Result<(), EngineError> {
         self.needs_network_cleanup = true;
         let slow_creates = self.worker.slow_creates.lock().clone();
         for task_id in &slow_creates {
@@ -24,12 +26,21 @@ impl Reconciler {
         // The Engine lists containers even if containerd hangs. The query of its version needs containerd, but
         // starts several programs, so it runs only while something is stuck.
         let has_stuck_task = !self.observed.retry_at.is_empty() || !slow_creates.is_empty();
-        if has_stuck_task || self.supervisor.has_missed_exits() {
+        let is_stuck = has_stuck_task || self.supervisor.has_missed_exits();
+        if is_stuck {
             let query = self.worker.engine.negotiate();
             self.supervisor.during(&mut self.observed, query).await?;
         }
-        self.list_containers().await?;
-        self.supervisor.engine_relisted();
+        // Only the list shows the state of a container that cannot be inspected.
+        let mut containers = self.observed.containers.values();
+        let has_uninspected = containers.any(|one| one.phase == Phase::Running { pid: 0 });
+        if is_stuck || has_uninspected || self.listed_at.elapsed() >= RELIST_INTERVAL {
+            self.list_containers().await?;
+        } else {
+            let probe = self.worker.engine.probe();
+            self.supervisor.during(&mut self.observed, probe).await?;
+        }
+        self.supervisor.engine_checked();
         Ok(())
     }
 
@@ -41,6 +52,7 @@ impl Reconciler {
     }
 
     pub(super) fn handle_list(&mut self, rows: Vec<Container>) {
+        self.listed_at = Instant::now();
         let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
         self.observed.containers.retain(|id, _| listed.contains(id));
         self.supervisor.retain(|id| listed.contains(id));

@@ -29,8 +29,8 @@ pub struct Supervisor {
     /// Since when the Engine is lost. `None` while it responds.
     lost_at: Option<Instant>,
     has_listed: bool,
-    /// How many periodic lists have succeeded since a stop of Docker was announced.
-    lists_since_docker_stop: u32,
+    /// How many periodic checks have succeeded since a stop of Docker was announced.
+    checks_since_docker_stop: u32,
     /// Whether the processes that an earlier agent has stored were read.
     has_loaded: bool,
     /// The main processes of the running containers, by container id.
@@ -48,7 +48,7 @@ impl Supervisor {
             worker,
             lost_at: Some(Instant::now()),
             has_listed: false,
-            lists_since_docker_stop: 0,
+            checks_since_docker_stop: 0,
             has_loaded: false,
             processes: BTreeMap::new(),
             missed_exits: BTreeMap::new(),
@@ -99,18 +99,18 @@ impl Supervisor {
         self.report_engine_response();
     }
 
-    /// Counts a periodic list. dockerd closes its socket when it begins to stop. If it keeps responding, the
+    /// Counts a periodic check. dockerd closes its socket when it begins to stop. If it keeps responding, the
     /// announcement of its stop was stale.
-    pub fn engine_relisted(&mut self) {
+    pub fn engine_checked(&mut self) {
         let self_report = self.worker.channels.reporter.subscribe();
-        self.lists_since_docker_stop += u32::from(self_report.borrow().is_docker_stopped);
-        if self.lists_since_docker_stop > 2 {
+        self.checks_since_docker_stop += u32::from(self_report.borrow().is_docker_stopped);
+        if self.checks_since_docker_stop > 2 {
             self.report_engine_response();
         }
     }
 
     fn report_engine_response(&mut self) {
-        self.lists_since_docker_stop = 0;
+        self.checks_since_docker_stop = 0;
         let defect = self.engine_defect();
         let reporter = &self.worker.channels.reporter;
         reporter.update(|self_report| self_report.record_engine_response(defect));

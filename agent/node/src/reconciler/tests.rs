@@ -180,6 +180,24 @@ async fn a_list_inspects_no_container_that_has_not_changed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_calm_node_lists_all_containers_once_a_minute_and_finds_a_lost_event() {
+    const LIST: &str = "GET /containers/json";
+    let node = Node::start(&[("calm", None), ("vanishes", None)]);
+    sleep(SETTLE_TIME).await;
+    node.engine.script().states.remove("vanishes");
+    let mut is_complete = Vec::new();
+    for _ in 0..12 {
+        sleep(ENGINE_CHECK_INTERVAL).await;
+        is_complete.push(!node.engine.script().queries[LIST].contains("limit=1"));
+    }
+    assert_eq!(
+        is_complete,
+        [[false, false, false, false, false, true]; 2].concat()
+    );
+    assert_eq!(node.channels.statuses.borrow()["vanishes"].state(), Failed);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_engine_gets_a_pause_between_lists() {
     const LIST: &str = "GET /containers/json";
     let node = Node::start(&[("calm", None)]);
@@ -187,7 +205,7 @@ async fn a_slow_engine_gets_a_pause_between_lists() {
     let before = node.engine.count(LIST);
     let delay = Duration::from_secs(8);
     node.engine.script().delay = delay;
-    sleep((RELIST_INTERVAL + delay) * 5).await;
+    sleep((ENGINE_CHECK_INTERVAL + delay) * 5).await;
     assert_eq!(node.engine.count(LIST) - before, 5);
 }
 

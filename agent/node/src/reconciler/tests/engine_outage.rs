@@ -93,7 +93,7 @@ async fn the_outage_is_reported_after_a_minute_and_the_task_keeps_running() {
 async fn a_task_whose_process_ends_loses_its_traffic_and_then_fails() {
     let (node, mut process) = hang_with("true").await;
     process.kill();
-    sleep(RELIST_INTERVAL + SHORT_TIMEOUT).await;
+    sleep(ENGINE_CHECK_INTERVAL + SHORT_TIMEOUT).await;
     assert_eq!(
         (current(&node).state(), current(&node).unhealthy),
         (Running, true)
@@ -227,7 +227,7 @@ async fn a_slow_list_does_not_fail_a_task_that_has_completed() {
     node.edit(ID, |task| {
         task.spec.restart.get_or_insert_default().condition = RestartCondition::OnFailure.into();
     });
-    sleep(RELIST_INTERVAL + SETTLE_TIME).await;
+    sleep(ENGINE_CHECK_INTERVAL + SETTLE_TIME).await;
     process.kill();
     node.engine.script().exits_with_zero = true;
     node.engine.script().set(ID, "exited", "die");
@@ -250,7 +250,7 @@ async fn a_task_that_stops_with_docker_ends_only_with_its_process() {
     process.kill();
     node.reaches(ID, Shutdown, SHORT_TIMEOUT).await;
     node.engine.script().is_down = false;
-    sleep(RELIST_INTERVAL).await;
+    sleep(ENGINE_CHECK_INTERVAL).await;
     assert_eq!(*node.channels.self_report.borrow(), SelfReport::default());
 }
 
@@ -270,7 +270,7 @@ async fn a_node_serves_again_if_an_announced_stop_does_not_come() {
     let node = Node::start(&[]);
     sleep(SETTLE_TIME).await;
     node.channels.reporter().update(SelfReport::record_docker_stop);
-    sleep(RELIST_INTERVAL).await;
+    sleep(ENGINE_CHECK_INTERVAL).await;
     assert!(node.channels.self_report.borrow().is_docker_stopped);
     sleep(SEVERAL_LIST_INTERVALS).await;
     assert_eq!(*node.channels.self_report.borrow(), SelfReport::default());
