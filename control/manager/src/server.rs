@@ -19,7 +19,6 @@ mod reverse_tunnel;
 mod session;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tonic::{Status, Streaming};
@@ -28,6 +27,7 @@ use crate::leader::LeaderRunner;
 use crate::node_requests::NodeRequests;
 use crate::raft::group::Group;
 use crate::raft::propose::Proposer;
+use crate::rpc::channel::SESSION_TIMEOUT;
 use crate::rpc::connection_gate::Gate;
 use admission::AdmissionControl;
 
@@ -59,7 +59,7 @@ pub struct ServerState {
 /// Reads the first message of a node's stream. `missing` is the error text if the message times out or the
 /// stream is empty.
 async fn first_message<T>(stream: &mut Streaming<T>, missing: &str) -> Result<T, Status> {
-    let first = tokio::time::timeout(Duration::from_secs(5), stream.message()).await;
+    let first = tokio::time::timeout(SESSION_TIMEOUT, stream.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded(missing))??;
     first.ok_or_else(|| Status::invalid_argument(missing))
 }
