@@ -107,10 +107,11 @@ impl Engine {
             .collect())
     }
 
-    /// Checks that the Engine can list containers, at the cost of one entry.
+    /// Checks that the Engine can list the tasks' containers, at the cost of one entry.
     pub async fn probe(&self) -> Result<(), EngineError> {
         let docker = self.client("list", "containers")?;
-        let options = ListContainersOptionsBuilder::default().limit(1);
+        let filters = HashMap::from([("label", vec![label::TASK_ID])]);
+        let options = ListContainersOptionsBuilder::default().filters(&filters).limit(1);
         let call = docker.list_containers(Some(options.build()));
         self.read("list", "containers", call).await.map(drop)
     }

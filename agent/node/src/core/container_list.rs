@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use skep_docker::core::container::{Container, Phase};
+use skep_docker::core::container::{Container, Health, Phase};
 
 /// Whether the container must be inspected. That is the case if its cached state is missing or incomplete, or
 /// differs from `row`, the container's entry in the Engine's container list.
@@ -23,6 +23,13 @@ pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
         (Some((Phase::Running { pid }, health)), Phase::Running { .. }) => *pid == 0 || health != row.health,
         _ => true,
     }
+}
+
+/// Whether the container may change without an event, so that only a list shows the change. The node cannot
+/// watch the process of a container that it has not inspected. A container whose health check failed during a
+/// freeze counts as starting here, but is unhealthy for the Engine, which then reports no later failure.
+pub fn needs_list(cached: &Container) -> bool {
+    matches!(cached.phase, Phase::Running { pid } if pid == 0 || cached.health == Health::Starting)
 }
 
 /// Describes the running containers whose volumes are not in Docker's `current` data root.
@@ -65,7 +72,7 @@ pub fn without_inspection(cached: Option<&Container>, row: Container) -> Contain
 
 #[cfg(test)]
 mod tests {
-    use skep_docker::core::container::Health::{self, Healthy, Unchecked, Unhealthy};
+    use skep_docker::core::container::Health::{Healthy, Starting, Unchecked, Unhealthy};
     use skep_docker::core::container::Phase::{Created, Exited, Running};
 
     use super::*;
@@ -104,6 +111,14 @@ mod tests {
             Some(&container(Exited { code: 1 }, Unhealthy)),
             &ended
         ));
+    }
+
+    #[test]
+    fn only_an_uninspected_or_starting_container_needs_a_list() {
+        assert!(needs_list(&container(Running { pid: 0 }, Healthy)));
+        assert!(needs_list(&container(Running { pid: 7 }, Starting)));
+        assert!(!needs_list(&container(Running { pid: 7 }, Healthy)));
+        assert!(!needs_list(&container(Exited { code: 1 }, Starting)));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::events::{self, Event};
 use super::inspections::Inspection;
 use super::{RELIST_INTERVAL, Reconciler};
-use crate::core::container_list::{needs_inspection, old_data_root, without_inspection};
+use crate::core::container_list::{needs_inspection, needs_list, old_data_root, without_inspection};
 use crate::core::self_report::Component;
 
 impl Reconciler {
@@ -31,14 +31,13 @@ impl Reconciler {
             let query = self.worker.engine.negotiate();
             self.supervisor.during(&mut self.observed, query).await?;
         }
-        // Only the list shows the state of a container that cannot be inspected.
-        let mut containers = self.observed.containers.values();
-        let has_uninspected = containers.any(|one| one.phase == Phase::Running { pid: 0 });
-        if is_stuck || has_uninspected || self.listed_at.elapsed() >= RELIST_INTERVAL {
+        let is_due = self.listed_at.elapsed() >= RELIST_INTERVAL;
+        if is_stuck || is_due || self.observed.containers.values().any(needs_list) {
             self.list_containers().await?;
         } else {
             let probe = self.worker.engine.probe();
             self.supervisor.during(&mut self.observed, probe).await?;
+            self.scan_files();
         }
         self.supervisor.engine_checked();
         Ok(())
@@ -66,6 +65,10 @@ impl Reconciler {
                 self.inspections.inspect_listed(row);
             }
         }
+        self.scan_files();
+    }
+
+    fn scan_files(&mut self) {
         if self.file_scan.is_empty() {
             let files = self.worker.files.clone();
             self.file_scan.spawn_blocking(move || files.task_ids());
@@ -131,13 +134,13 @@ impl Reconciler {
     /// affected task proceeds. Otherwise a job that has already run and exited could still count as created,
     /// and be started again.
     pub(super) async fn handle_inspections(&mut self, results: Vec<Inspection>) -> Result<(), EngineError> {
-        let needs_list = results
+        let has_failure = results
             .iter()
             .any(|result| result.result.is_err() && result.row.is_none());
         results
             .into_iter()
             .for_each(|inspected| self.handle_inspection(inspected));
-        if needs_list {
+        if has_failure {
             self.list_containers().await?;
         }
         Ok(())

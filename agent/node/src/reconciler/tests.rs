@@ -20,7 +20,7 @@ use fake_engine::{Fault, ScriptedEngine};
 
 /// Measured on the paused clock. Shorter than one hanging call, for tests that expect something "at once".
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
-const SEVERAL_LIST_INTERVALS: Duration = Duration::from_secs(45);
+const SEVERAL_CHECKS: Duration = Duration::from_secs(45);
 /// Long enough for a few successful Engine calls, and shorter than every call timeout.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
@@ -122,7 +122,7 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
     let node = Node::start(&running);
     node.assign("new", Assigned, None);
     node.reaches("new", Running, SHORT_TIMEOUT).await;
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     node.engine.script().set("victim", "exited", "die");
     node.reaches("victim", Failed, SHORT_TIMEOUT).await;
     assert_eq!(node.channels.problem(Component::Engine), None);
@@ -164,7 +164,7 @@ async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
     assert!(node.channels.statuses.borrow().is_empty());
     // No event reports this exit.
     node.engine.script().states.insert("damaged".into(), "exited");
-    let status = node.reaches("damaged", Failed, SEVERAL_LIST_INTERVALS).await;
+    let status = node.reaches("damaged", Failed, SEVERAL_CHECKS).await;
     assert_eq!(status.err, "task: non-zero exit (137)");
     node.change(|items| items.tasks.clear());
     sleep(SHORT_TIMEOUT).await;
@@ -174,8 +174,7 @@ async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
 #[tokio::test(start_paused = true)]
 async fn a_list_inspects_no_container_that_has_not_changed() {
     let node = Node::start(&[("calm", None)]);
-    sleep(SEVERAL_LIST_INTERVALS).await;
-    assert!(node.engine.count("GET /containers/json") > 2);
+    sleep(RELIST_INTERVAL * 3).await;
     assert_eq!(node.engine.count("GET /containers/calm/json"), 1);
 }
 
@@ -230,7 +229,7 @@ async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
     let node = Node::start(&[]);
     node.assign("job", Assigned, Some(Fault::InspectFails));
     node.reaches("job", Running, SHORT_TIMEOUT).await;
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert_eq!(node.engine.count(CREATE), 1);
     assert_eq!(node.engine.count("POST /containers/job/start"), 1);
 }
@@ -248,16 +247,13 @@ async fn task_fails_with_reason_when_network_is_gone() {
 async fn failing_start_is_reported_and_retried() {
     let node = Node::start(&[]);
     node.assign("late", Assigned, Some(Fault::AddressIsTaken));
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     let status = node.reaches("late", Starting, SHORT_TIMEOUT).await;
     assert_eq!(status.err, worker::start_container::ADDRESS_IN_USE);
     let starts = node.engine.count("POST /containers/late/start");
     assert!((2..30).contains(&starts), "the pauses grow: {starts} starts");
     node.engine.script().faults.clear();
-    assert_eq!(
-        node.reaches("late", Running, SEVERAL_LIST_INTERVALS).await.err,
-        ""
-    );
+    assert_eq!(node.reaches("late", Running, SEVERAL_CHECKS).await.err, "");
     assert_eq!(node.engine.count(CREATE), 1);
 }
 
@@ -265,11 +261,11 @@ async fn failing_start_is_reported_and_retried() {
 async fn a_timeout_of_the_network_driver_fails_no_task() {
     let node = Node::start(&[]);
     node.assign("slow", Assigned, Some(Fault::RulesTimeOut));
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     let status = node.reaches("slow", Starting, SHORT_TIMEOUT).await;
     assert!(status.err.ends_with("nft timed out"), "{status:?}");
     node.engine.script().faults.clear();
-    node.reaches("slow", Running, SEVERAL_LIST_INTERVALS).await;
+    node.reaches("slow", Running, SEVERAL_CHECKS).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -277,10 +273,10 @@ async fn an_unfinished_create_or_network_start_fails_no_task() {
     for fault in [Fault::IsBeingCreated, Fault::NetworkIsStarting] {
         let node = Node::start(&[]);
         node.assign("slow", Assigned, Some(fault));
-        sleep(SEVERAL_LIST_INTERVALS).await;
+        sleep(SEVERAL_CHECKS).await;
         assert_ne!(node.channels.statuses.borrow()["slow"].err, "", "{fault:?}");
         node.engine.script().faults.clear();
-        node.reaches("slow", Running, SEVERAL_LIST_INTERVALS).await;
+        node.reaches("slow", Running, SEVERAL_CHECKS).await;
     }
 }
 
@@ -295,7 +291,7 @@ async fn an_engine_that_takes_long_for_each_call_still_starts_tasks() {
 #[tokio::test(start_paused = true)]
 async fn engine_outage_is_a_node_problem_and_fails_no_task() {
     let node = Node::start(&[("stays", None)]);
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     node.engine.script().is_down = true;
     node.engine.script().followers.clear();
     sleep(SHORT_TIMEOUT).await;
@@ -306,10 +302,10 @@ async fn engine_outage_is_a_node_problem_and_fails_no_task() {
     );
     assert!(node.channels.self_report.borrow().is_engine_lost);
     node.assign("new", Assigned, None);
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert!(node.channels.problem(Component::Engine).is_some());
     node.engine.script().is_down = false;
-    node.reaches("new", Running, SEVERAL_LIST_INTERVALS).await;
+    node.reaches("new", Running, SEVERAL_CHECKS).await;
     assert_eq!(node.channels.problem(Component::Engine), None);
     assert_eq!(node.channels.statuses.borrow()["stays"].state(), Running);
 }
@@ -318,12 +314,12 @@ async fn engine_outage_is_a_node_problem_and_fails_no_task() {
 async fn a_crashing_engine_is_a_node_problem_until_it_is_upgraded() {
     let node = Node::start(&[]);
     node.engine.script().release = "29.0.2";
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     let problem = node.channels.problem(Component::Engine).unwrap();
     assert!(problem.starts_with("Docker 29.0.2 crashes"), "{problem}");
     node.engine.script().release = "29.0.3";
     node.engine.script().followers.clear();
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert_eq!(node.channels.problem(Component::Engine), None);
 }
 

@@ -54,7 +54,7 @@ async fn a_container_of_another_task_with_the_same_name_is_not_adopted() {
     node.assign("web", Assigned, Some(Fault::NameIsTaken));
     let status = node.reaches("web", TaskState::Rejected, SHORT_TIMEOUT).await;
     assert_eq!(status.err, "the name is already in use");
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert_eq!(node.engine.changes(), [CREATE]);
 }
 
@@ -102,7 +102,7 @@ async fn creates_are_limited_and_shutdown_awaits_only_those_in_flight() {
     node.engine.script().held.clear();
     sleep(SETTLE_TIME).await;
     assert!(node.has_ended());
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert_eq!(node.engine.changes(), vec![CREATE; parallel_starts()]);
 }
 
@@ -167,9 +167,7 @@ async fn only_a_task_with_an_allow_list_needs_the_network_to_start() {
     node.reaches("web", Starting, SHORT_TIMEOUT).await;
     let reporter = node.channels.reporter();
     reporter.set_problem(Component::NetworkStart, Some("no eBPF".to_string()));
-    let status = node
-        .reaches("web", TaskState::Rejected, SEVERAL_LIST_INTERVALS)
-        .await;
+    let status = node.reaches("web", TaskState::Rejected, SEVERAL_CHECKS).await;
     assert_eq!(status.err, "the network of this node is not up: no eBPF");
     assert_eq!(node.engine.count(START), 0);
     node.assign("open", Assigned, None);

@@ -83,7 +83,7 @@ async fn the_outage_is_reported_after_a_minute_and_the_task_keeps_running() {
         (Running, false)
     );
     node.engine.script().held.clear();
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert!(!lacks_engine());
     assert!(process.0.try_wait().unwrap().is_none());
     process.kill();
@@ -272,6 +272,6 @@ async fn a_node_serves_again_if_an_announced_stop_does_not_come() {
     node.channels.reporter().update(SelfReport::record_docker_stop);
     sleep(ENGINE_CHECK_INTERVAL).await;
     assert!(node.channels.self_report.borrow().is_docker_stopped);
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert_eq!(*node.channels.self_report.borrow(), SelfReport::default());
 }

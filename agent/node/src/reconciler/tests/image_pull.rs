@@ -18,7 +18,7 @@ async fn a_refused_pull_of_a_missing_image_rejects_the_task_with_the_reason() {
     assign_image(&node, "web", MISSING_IMAGE);
     let status = node.reaches("web", TaskState::Rejected, SHORT_TIMEOUT).await;
     assert_eq!(status.err, "No such image: missing:latest (pull access denied)");
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert_eq!(node.engine.changes(), [PULL]);
 }
 
@@ -54,10 +54,10 @@ async fn a_silent_pull_is_skipped_for_a_local_image_and_otherwise_retried_for_lo
     node.engine.script().held.insert(PULL.into());
     assign_image(&node, "has", "local");
     assign_image(&node, "lacks", MISSING_IMAGE);
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     node.reaches("has", Running, SETTLE_TIME).await;
     node.reaches("lacks", TaskState::Preparing, SETTLE_TIME).await;
-    sleep(SEVERAL_LIST_INTERVALS * 4).await;
+    sleep(SEVERAL_CHECKS * 4).await;
     let status = node.reaches("lacks", TaskState::Preparing, SETTLE_TIME).await;
     assert_eq!(
         status.err,
@@ -77,7 +77,7 @@ async fn hung_pull_is_cancelled_when_task_is_withdrawn_or_deleted() {
     node.change(|items| items.tasks.retain(|id, _| id != "deleted"));
     node.reaches("withdrawn", TaskState::Shutdown, SHORT_TIMEOUT)
         .await;
-    sleep(SEVERAL_LIST_INTERVALS * 2).await;
+    sleep(SEVERAL_CHECKS * 2).await;
     assert_eq!(node.engine.changes(), [PULL]);
 }
 
@@ -109,13 +109,12 @@ async fn a_task_waits_for_a_local_image_until_the_node_that_has_it_is_down() {
         local.reference = MISSING_IMAGE.to_string();
         local.nodes = vec!["source".into()];
     });
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     let status = node.reaches("web", TaskState::Preparing, SETTLE_TIME).await;
     assert!(status.err.contains("no connection"), "{status:?}");
     peer.ready = false;
     node.change(|items| items.put(peer));
-    node.reaches("web", TaskState::Rejected, SEVERAL_LIST_INTERVALS)
-        .await;
+    node.reaches("web", TaskState::Rejected, SEVERAL_CHECKS).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,8 +133,8 @@ async fn an_update_waits_a_minute_for_the_registry_and_reports_a_fallback() {
         ""
     );
     update("updated");
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     node.reaches("updated", TaskState::Preparing, SETTLE_TIME).await;
-    let status = node.reaches("updated", Running, SEVERAL_LIST_INTERVALS).await;
+    let status = node.reaches("updated", Running, SEVERAL_CHECKS).await;
     assert!(status.err.starts_with("uses the cached image"), "{status:?}");
 }

@@ -13,7 +13,7 @@ async fn hung_stop_is_retried_and_task_is_not_reported_shut_down() {
     sleep(SETTLE_TIME).await;
     node.set_desired_state("other", TaskState::Shutdown);
     node.reaches("other", TaskState::Shutdown, SHORT_TIMEOUT).await;
-    sleep(SEVERAL_LIST_INTERVALS * 2).await;
+    sleep(SEVERAL_CHECKS * 2).await;
     assert_eq!(node.engine.count(STOP), 2);
     assert!(!node.channels.statuses.borrow().contains_key("web"));
     node.engine.script().held.clear();
@@ -41,11 +41,11 @@ async fn stop_uses_task_grace_period_or_ten_seconds() {
 async fn failed_removal_is_retried_with_backoff_after_task_is_gone() {
     let node = Node::start(&[("web", Some(Fault::RemoveFails))]);
     node.change(|items| items.tasks.clear());
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     let removals = node.engine.count(REMOVE);
     assert!((2..30).contains(&removals), "{removals} removals");
     node.engine.script().faults.clear();
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert!(node.engine.script().states.is_empty());
 }
 
@@ -56,7 +56,7 @@ async fn an_unknown_container_stays_until_the_list_of_tasks_is_complete() {
         .desired
         .send_modify(|desired| desired.complete = false);
     node.change(|items| items.tasks.clear());
-    sleep(SEVERAL_LIST_INTERVALS).await;
+    sleep(SEVERAL_CHECKS).await;
     assert_eq!(node.engine.changes(), Vec::<String>::new());
     node.channels
         .desired
