@@ -59,9 +59,9 @@ const UNAUTHENTICATED_MAX_RESETS: usize = 4;
 const ADDRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Capacity of each queue of accepted connections that wait for a server.
 const ACCEPT_QUEUE_SIZE: usize = 16;
-/// The kernel lowers this to `net.core.somaxconn`. All nodes connect at once after an election, and a node
-/// whose SYN is dropped takes the leader for unreachable.
-const BACKLOG: u32 = 65_535;
+/// All nodes connect at once after an election, and a node whose SYN is dropped takes the leader for
+/// unreachable. The backlog is not larger, because thousands of concurrent handshakes stall a slow leader.
+const BACKLOG: u32 = 1024;
 /// How many times [`bind`] retries a port that is in use, and the delay before each retry.
 const BIND_RETRIES: u32 = 30;
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
