@@ -13,7 +13,8 @@ use super::{container_probes, http};
 
 /// The version that dockerd here speaks, on both sides.
 pub const VERSION: &str = "1.41";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Swarm can need more than a minute for ten tasks while other suites load the machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(150);
 /// A state that needs an unimplemented feature is never reached.
 const UNBUILT_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Steps that take longer are reported, to keep the whole test fast.
