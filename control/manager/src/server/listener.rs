@@ -39,7 +39,8 @@ use crate::rpc::wire::membership_server::MembershipServer;
 use crate::rpc::wire::raft_server::RaftServer;
 use crate::rpc::wire::reverse_tunnel_server::ReverseTunnelServer;
 
-/// As long as a node waits. A busy leader that gave up sooner would have to repeat the handshake.
+/// The timeout for a TLS handshake equals the node's own. With a shorter one, a busy leader would abort
+/// handshakes that the nodes then repeat.
 const HANDSHAKE_TIMEOUT: Duration = SESSION_TIMEOUT;
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a caller's host may take to acknowledge a keepalive ping.
