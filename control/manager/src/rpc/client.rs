@@ -223,7 +223,11 @@ impl SessionClient {
         let mut named_by = BTreeMap::<String, String>::new();
         while let Some(address) = candidates.pop_front() {
             let opened = match named_by.remove(&address) {
-                Some(relay) => self.open_leader(&address, &relay, reasons.get(&address)).await,
+                Some(relay) => {
+                    // A manager that knew no leader is reachable, and may have won the election since.
+                    let failure = reasons.get(&address).filter(|_| self.failed.contains(&address));
+                    self.open_leader(&address, &relay, failure).await
+                }
                 None if reasons.contains_key(&address) => continue,
                 None => self.open(&address, None).await,
             };

@@ -435,6 +435,34 @@ async fn a_node_that_waited_for_a_former_leader_connects_directly_to_the_new_one
 }
 
 #[skep_sim_kernel::test]
+async fn a_node_connects_directly_to_a_manager_that_knew_no_leader_and_then_wins() {
+    let [one, two, three] = three_managers().await;
+    let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+    let identity = joined.unwrap().identity;
+    one.running.cut_off(true);
+    // The order of the managers and the winner of the election are random.
+    for (fast, slow) in [(&two, &three), (&three, &two)].repeat(8) {
+        slow.running.cut_off(true);
+        sleep(Duration::from_secs(10)).await;
+        let address = free_address();
+        let listener = TcpListener::bind(address).await.unwrap();
+        let credentials = credentials(&identity, vec![fast.listen.to_string(), address.to_string()]);
+        let status = hello();
+        let mut handle = start_session(SessionConfig { credentials, status });
+        let (connection, _) = listener.accept().await.unwrap();
+        slow.running.cut_off(false);
+        // After this time, the node may use a relay, and still waits for the slow manager.
+        sleep(Duration::from_millis(3500)).await;
+        tokio::spawn(proxy(connection, slow.listen, Arc::new(Mutex::new(Fault::None))));
+        tokio::select! {
+            _ = next_assignments(&mut handle) => {}
+            _ = listener.accept() => panic!("the node has asked for a relay"),
+        }
+    }
+    stop_all([one, two, three]).await;
+}
+
+#[skep_sim_kernel::test]
 async fn a_node_that_cannot_reach_the_leader_leaves_through_a_follower() {
     let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
