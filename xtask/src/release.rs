@@ -3,13 +3,14 @@
 //! the files again. `docs/contributing/release.md` is the manual.
 //!
 //! All work happens in a temporary checkout (`release/git.rs`). The branch, the tag and `target/dist/VERSION`
-//! change only after the tests have passed. A failed run leaves the checkout, so that the next run need not
-//! compile everything again.
+//! change only after the tests have passed. A failed run leaves the checkout, so that the next run reuses
+//! its commit, its builds and its test results.
 
 mod apt;
 mod artifacts;
 mod changelog;
 mod checks;
+mod commit;
 mod compile;
 mod git;
 mod key;
@@ -35,9 +36,8 @@ use self::git::Git;
 use self::key::Key;
 use self::version::Version;
 use crate::architecture::{Architecture, Program};
-use crate::package::{MAINTAINER, write};
+use crate::package::MAINTAINER;
 use crate::setup::{self, Purpose};
-use crate::step;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -92,10 +92,19 @@ pub fn run(options: &Options) -> Result<()> {
     // The modes of the packed files must not depend on the user's settings.
     umask(Mode::from_bits_truncate(0o022));
 
-    let checkout = git.checkout(&dist.join("checkout"), &state.head)?;
-    if is_new {
-        step::timed("write the version", || write_version(&checkout, version))?;
-    }
+    let checkout_dir = dist.join("checkout");
+    let can_sign = |time| Key::find(&options.key, None, time).is_ok();
+    let checkout = match is_new {
+        true => commit::check_out(
+            &git,
+            &checkout_dir,
+            &state.head,
+            version,
+            Timestamp::now(),
+            can_sign,
+        )?,
+        false => git.checkout(&checkout_dir, &state.head)?,
+    };
     let time = checkout.commit_time()?;
     let key = Key::find(&options.key, None, time)?;
     let staging = checkout.root().join("target/dist");
@@ -108,7 +117,7 @@ pub fn run(options: &Options) -> Result<()> {
     };
     contents.build(&staging)?;
     if with_tests {
-        verify::run(checkout.root(), &staging.join("downloads"), version)?;
+        verify::run(&checkout, &staging.join("downloads"), version)?;
     }
 
     if is_new {
@@ -151,20 +160,4 @@ fn lock(dist: &Path) -> Result<File> {
     file.try_lock()
         .with_context(|| format!("lock {}: is another release running?", dist.display()))?;
     Ok(file)
-}
-
-/// Commits the version and today's date.
-fn write_version(git: &Git, version: Version) -> Result<()> {
-    let now = Timestamp::now();
-    let edit = |file: &str, change: &dyn Fn(&str) -> Result<String>| {
-        let path = git.root().join(file);
-        write(&path, &change(&tool::read(&path)?)?)
-    };
-    edit("Cargo.toml", &|text| version::set_in_manifest(text, version))?;
-    edit("CHANGELOG.md", &|text| changelog::add_release(text, version, now))?;
-    edit("packaging/changelog", &|text| {
-        Ok(changelog::add_debian_entry(text, version, now))
-    })?;
-    tool::run(step::cargo(&["update", "--workspace"]).current_dir(git.root()))?;
-    git.commit(&format!("Release {version}"))
 }

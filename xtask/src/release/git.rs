@@ -73,11 +73,7 @@ impl Git {
     /// run has left a tree there, `target` and the unchanged files are kept, so that cargo can resume its
     /// build.
     pub fn checkout(&self, dir: &Path, commit: &str) -> Result<Git> {
-        let checkout = Git::new(dir);
-        let repository = |git: &Git| git.run(&["rev-parse", "--path-format=absolute", "--git-common-dir"]);
-        let own = repository(self)?;
-        // Without its own `.git`, git would treat the directory as part of the main working tree.
-        if dir.join(".git").is_file() && repository(&checkout).is_ok_and(|found| found == own) {
+        if let Some(checkout) = self.find_checkout(dir)? {
             checkout.run(&["checkout", "--force", "--detach", commit])?;
             checkout.run(&["clean", "--force", "-dx", "--exclude=/target"])?;
             return Ok(checkout);
@@ -93,7 +89,17 @@ impl Git {
             &dir.to_string_lossy(),
             commit,
         ])?;
-        Ok(checkout)
+        Ok(Git::new(dir))
+    }
+
+    /// Returns the working tree that [`Self::checkout`] has left in `dir`.
+    pub fn find_checkout(&self, dir: &Path) -> Result<Option<Git>> {
+        let checkout = Git::new(dir);
+        let repository = |git: &Git| git.run(&["rev-parse", "--path-format=absolute", "--git-common-dir"]);
+        let own = repository(self)?;
+        // Without its own `.git`, git would treat the directory as part of the main working tree.
+        let exists = dir.join(".git").is_file() && repository(&checkout).is_ok_and(|found| found == own);
+        Ok(exists.then_some(checkout))
     }
 
     /// Removes a working tree that [`Self::checkout`] has made.
