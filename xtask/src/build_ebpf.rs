@@ -117,12 +117,13 @@ fn output_dir() -> PathBuf {
     workspace_root().join(OUTPUT_DIR)
 }
 
-/// Returns the output directory. Each feature has its own target directory, so that the builds do not
-/// invalidate each other.
+/// Returns the output directory. Each feature has its own target directory, and so has a release with its
+/// `extra_flags`. Otherwise the builds would invalidate each other.
 fn compile(root: &Path, feature: &str, binaries: &[&str], extra_flags: &[String]) -> Result<PathBuf> {
     let compiler = Compiler::find()?;
     println!("build-ebpf: compiling with {}", compiler.rustc().display());
     let target_dir = root.join(OUTPUT_DIR).join(match feature {
+        _ if !extra_flags.is_empty() => "dist",
         "kernel" => "cargo",
         other => other,
     });
