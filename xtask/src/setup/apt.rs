@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
@@ -13,6 +14,9 @@ use crate::{root, step};
 /// Lists the packages of an installation while dpkg runs.
 const JOURNAL: &str = "/var/lib/skep-xtask-packages";
 const OPTIONS: [&str; 3] = ["--quiet", "--yes", "--no-install-recommends"];
+/// Together, these give the five minutes for which `install.sh` waits for dpkg's lock.
+const LOCK_RETRIES: u32 = 30;
+const LOCK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Fedora and Arch have packages of apt too, but no database for it.
 pub fn is_available() -> bool {
@@ -25,14 +29,29 @@ pub fn refresh() -> Result<()> {
     let mut is_fresh = IS_FRESH.lock();
     if !*is_fresh {
         root::authorize("get missing packages with apt")?;
-        let mut update = root::command(apt("update"));
+        let update = || step::run_quiet("refresh the package lists", &mut root::command(apt("update")));
         // An unrelated source may be broken. If the lists are too old, the download fails.
-        if let Err(error) = step::run_quiet("refresh the package lists", &mut update) {
+        if let Err(error) = retry_while_locked(update, LOCK_RETRY_DELAY) {
             step::print_line(&format!("    warning: {error:#}"));
         }
         *is_fresh = true;
     }
     Ok(())
+}
+
+/// A machine often refreshes its lists just after it has booted. apt cannot wait for that lock, and has no exit
+/// code for it.
+fn retry_while_locked(mut update: impl FnMut() -> Result<()>, delay: Duration) -> Result<()> {
+    for _ in 0..LOCK_RETRIES {
+        match update() {
+            Err(error) if error.to_string().contains("E: Could not get lock") => {
+                step::print_line("    waiting for another program that refreshes the package lists");
+                std::thread::sleep(delay);
+            }
+            result => return result,
+        }
+    }
+    update()
 }
 
 /// Replaces each `a|b` with `a` if this release has such a package, and otherwise with `b`.
@@ -137,13 +156,26 @@ pub fn unpack(packages: &[&str], tree: &Path) -> Result<()> {
 
 fn apt(action: &str) -> Command {
     let mut command = Command::new("apt-get");
-    command.arg(action).args(OPTIONS);
+    command.arg(action).args(OPTIONS).env("LC_ALL", "C");
     command
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_held_lock_is_waited_for() {
+        let run = |error: &'static str, failures: u32| {
+            let mut failures = 0..failures;
+            let update = || failures.next().map_or(Ok(()), |_| Err(anyhow::anyhow!(error)));
+            retry_while_locked(update, Duration::ZERO)
+        };
+        let locked = "E: Could not get lock /var/lib/apt/lists/lock. It is held by process 7 (apt-get)";
+        assert!(run(locked, LOCK_RETRIES).is_ok());
+        assert!(run(locked, LOCK_RETRIES + 1).is_err());
+        assert!(run("E: Failed to fetch", 1).is_err());
+    }
 
     #[test]
     fn a_conflict_leaves_out_only_its_group() {
