@@ -38,6 +38,7 @@ run_dpkg() {
     for link in "${dangling[@]}"; do [ ! -e "$link" ] || rm "$link"; done
     # A repair that has failed is not repeated, because it would block all later commands.
     if $is_repair || are_installed "$@" || [ -z "$(dpkg --audit)" ]; then rm "$journal"; fi
+    [ -z "$(dpkg --audit)" ] || echo "Some packages are only partly installed. \`sudo dpkg --audit\` says how to repair them."
     are_installed "$@"
 }
 
