@@ -150,8 +150,12 @@ fn is_file_name(package: &str) -> bool {
 /// Unpacks the package `name` into a directory below `dir`, and returns that directory. For a metapackage,
 /// takes the kernel that it depends on.
 fn download(dir: &Path, name: &str, architecture: Architecture) -> Result<PathBuf> {
-    let depends = output(Command::new("apt-cache").args(["depends", name]))
-        .with_context(|| format!("apt knows no package {name}"))?;
+    let depends = output(
+        Command::new("apt-cache")
+            .args(["depends", name])
+            .env("LC_ALL", "C"),
+    )
+    .with_context(|| format!("apt knows no package {name}"))?;
     let package = depends
         .lines()
         .filter_map(|line| line.trim().strip_prefix("Depends: "))
