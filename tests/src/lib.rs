@@ -84,7 +84,7 @@ pub fn workspace() -> &'static Path {
         .unwrap_or(Path::new("/"))
 }
 
-/// Where builds, cached images and logs go.
+/// Where builds, cached images and logs go. A relative `CARGO_TARGET_DIR` starts at the [`workspace`].
 pub fn target_dir() -> PathBuf {
-    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
+    workspace().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }

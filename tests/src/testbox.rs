@@ -49,6 +49,7 @@ pub fn build_for(triple: &str, linker: Option<&str>) -> Result<PathBuf> {
             ])
             .arg("--target-dir")
             .arg(&directory)
+            .env_remove("CARGO_ENCODED_RUSTFLAGS")
             .env("RUSTFLAGS", format!("-Ctarget-feature=+crt-static{linker}")),
         BUILD_TIMEOUT,
     )?;

@@ -198,6 +198,8 @@ pub fn run_logged(what: &str, command: &mut Command, log: &Path) -> Result<()> {
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(skep_tests::workspace()).args(arguments);
+    // xtask must find the programs, so this overrides `build.target-dir` in the user's settings.
+    command.env("CARGO_TARGET_DIR", skep_tests::target_dir());
     let inherited = std::env::vars_os().map(|(name, _)| name);
     for name in inherited.filter(|name| is_package_variable(&name.to_string_lossy())) {
         command.env_remove(name);

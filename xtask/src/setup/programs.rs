@@ -33,6 +33,8 @@ pub fn cargo_install(name: &str, version: &str, root: &Path) -> Command {
     command
         .args(["--locked", "--debug", "--force", "--root"])
         .arg(root)
+        // In the shared directory, this build would wait for the agent's.
+        .env_remove("CARGO_TARGET_DIR")
         .env("CARGO_PROFILE_DEV_DEBUG", "0")
         .env("CARGO_INCREMENTAL", "0");
     command
