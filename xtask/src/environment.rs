@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::stat::{Mode, umask};
 use skep_tests::programs;
 
 /// The PID of the xtask that the user has started. Some commands start other xtasks.
@@ -22,6 +23,8 @@ pub fn enter() -> Result<()> {
     // The path is read now, because cargo may replace the file later.
     let program = env::current_exe().context("find xtask")?;
     XTASK.get_or_init(|| program);
+    // Built files go into packages and images, where other users must be able to read them.
+    umask(Mode::from_bits_truncate(0o022));
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft < MIN_OPEN_FILES {
         setrlimit(Resource::RLIMIT_NOFILE, hard.min(MIN_OPEN_FILES), hard)?;

@@ -27,7 +27,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
-use nix::sys::stat::{Mode, umask};
 use skep_tests::{target_dir, workspace};
 
 use self::artifacts::ReleaseInputs;
@@ -89,8 +88,6 @@ pub fn run(options: &Options) -> Result<()> {
     Architecture::ALL
         .into_iter()
         .try_for_each(setup::install_cross_compiler)?;
-    // The modes of the packed files must not depend on the user's settings.
-    umask(Mode::from_bits_truncate(0o022));
 
     let checkout_dir = dist.join("checkout");
     let can_sign = |time| Key::find(&options.key, None, time).is_ok();
