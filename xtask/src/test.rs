@@ -127,6 +127,9 @@ pub fn run(options: &Options) -> Result<()> {
         options.filters.is_empty() || topic.is_none() && !layers.contains(&Layer::Smoke),
         "searches and smoke runs cannot be chosen by words after `--`"
     );
+    if let Some(deb) = &options.deb {
+        ensure!(deb.is_file(), "--deb {}: no such file", deb.display());
+    }
     prepare(&layers)?;
     if let Some(topic) = topic {
         return run_search(topic, layers[0], options);
