@@ -52,11 +52,11 @@ jobs:
         with:
           persist-credentials: false
       # A cache cannot be changed, so each run saves its own, and starts with the newest.
-      - name: Keep the inputs that have reached new code
-        uses: actions/cache@v4
+      - name: Restore the inputs that have reached new code
+        uses: actions/cache/restore@v4
         with:
           path: target/searches/fuzz-*-finds.txt
-          key: fuzz-finds-${{ github.run_id }}
+          key: fuzz-finds-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: fuzz-finds-
       - name: Make the Debian image
         run: docker build --tag skep-build .github
@@ -68,6 +68,12 @@ jobs:
                 cargo xtask test fuzz --part "$part" --minutes 10 --seed "$SEED" || failed=1
               done
               exit "${failed-0}"'
+      - name: Save the inputs, also if a part has found a bug
+        if: ${{ !cancelled() }}
+        uses: actions/cache/save@v4
+        with:
+          path: target/searches/fuzz-*-finds.txt
+          key: fuzz-finds-${{ github.run_id }}-${{ github.run_attempt }}
 
   more:
     name: ${{ matrix.name }}
