@@ -10,7 +10,8 @@
 //! - [`swarm`] queries a swarm, [`http`] sends raw API requests, and [`command`] runs child processes with a
 //!   deadline.
 //! - [`health`] checks that `skep status` reports a fault, and that its advice works.
-//! - [`volume_setups`] deploys ordinary stacks with volumes.
+//! - [`volume_setups`] deploys ordinary stacks with volumes. [`baseline`] starts a swarm from the state of an
+//!   earlier build.
 //! - [`client`] sends requests from outside the swarm, and [`session`] measures long-lived and new
 //!   connections.
 //! - [`pause`] stops or starves a node's processes. [`small_disk`] gives an agent a disk that tests can fill.
@@ -28,6 +29,7 @@
 
 pub mod acme;
 pub mod arp_watcher;
+pub mod baseline;
 pub mod client;
 pub mod cluster;
 pub mod command;

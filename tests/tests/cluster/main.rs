@@ -7,6 +7,7 @@ mod agent_restarts;
 mod alert_rules;
 mod alerts;
 mod autolock_quorum;
+mod baseline;
 mod basics;
 mod cloud;
 mod connectivity;
@@ -75,6 +76,7 @@ fn main() -> ExitCode {
             &[
                 advice::TESTS,
                 alert_rules::WITHOUT_CLUSTER,
+                baseline::TESTS,
                 doctor::ON_OWN_NODE,
                 node_lifecycle::TESTS,
                 migrate_rescue::TESTS,
