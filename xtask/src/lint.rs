@@ -1,7 +1,8 @@
 //! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's
 //! own rules (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`),
-//! required packages (`lint/required_crates.rs`), the links of the book (`lint/links.rs`), and security
-//! advisories (`advisories.rs`). It builds the book (`lint/book.rs`). It works offline after `setup`.
+//! required packages (`lint/required_crates.rs`), the links of the book (`lint/links.rs`), formats
+//! (`baseline/formats.rs`), and security advisories (`advisories.rs`). It builds the book (`lint/book.rs`). It
+//! works offline after `setup`.
 
 mod book;
 mod cycles;
@@ -16,7 +17,7 @@ use std::process::Command;
 use anyhow::{Result, bail};
 
 use crate::setup::Purpose;
-use crate::{advisories, files, setup, step};
+use crate::{advisories, baseline, files, setup, step};
 
 /// Runs every check, even after one has failed, and fails if any did. With `is_quick`, runs only the checks
 /// that compile nothing. rustdoc runs only `with_rustdoc`, because the gate has no time for it.
@@ -48,6 +49,7 @@ fn check_sources() -> Vec<Result<()>> {
         step::timed("links", links::run),
         step::timed("layers", layers::run),
         step::timed("required packages", required_crates::run),
+        step::timed("formats", baseline::formats::check),
         step::timed("advisories", advisories::check),
         step::timed("cycles", || {
             cycles::run(skep_tests::workspace(), &files::tracked()?)

@@ -3,6 +3,7 @@
 
 mod advisories;
 mod architecture;
+mod baseline;
 mod bench;
 mod bpf_toolchain;
 mod build_agent;
@@ -66,6 +67,8 @@ enum Command {
         #[arg(long, value_name = "FOLDER")]
         from: Option<std::path::PathBuf>,
     },
+    /// Rewrites tests/baseline with this build's formats and state, which later builds must read.
+    Baseline,
     /// Builds the Debian package, and an archive for other distributions.
     Package(package::Options),
     /// Makes a release: commit, tag, packages, and signed repositories for apt and dnf.
@@ -126,6 +129,7 @@ fn run() -> anyhow::Result<()> {
         Command::Files { words } => files::run(&words),
         Command::Lint { quick, rustdoc } => lint::run(quick, rustdoc),
         Command::Advisories { from } => advisories::refresh(from.as_deref()),
+        Command::Baseline => baseline::run(),
         Command::Package(options) => package::run(&options),
         Command::Release(options) => release::run(&options),
         Command::Test(options) => test::run(&options),
