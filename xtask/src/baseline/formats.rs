@@ -7,6 +7,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use skep_tests::workspace;
 
+use super::tokens::Definitions;
 use super::{protobuf_files, rust_types};
 use crate::files;
 
@@ -84,7 +85,7 @@ fn read_sources() -> Result<Formats> {
     Ok(formats)
 }
 
-type Reader = fn(&str) -> Result<Vec<(String, String)>>;
+type Reader = fn(&str) -> Result<Definitions>;
 
 /// Returns the prefix of a file's names, and the function that reads them. The prefix omits the file, so that a
 /// type can move within its crate. Returns `None` for a file that is no part of the programs.

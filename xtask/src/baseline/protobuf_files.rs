@@ -4,10 +4,10 @@
 use anyhow::{Result, anyhow};
 use proc_macro2::{TokenStream, TokenTree};
 
-use super::tokens::{is_punct, print, split_block, statements};
+use super::tokens::{Definitions, is_punct, print, split_block, statements};
 
-/// Returns pairs of a name, such as `Vote.1`, and its definition.
-pub fn definitions(source: &str) -> Result<Vec<(String, String)>> {
+/// Names a field or an enum value by its number, as in `Vote.1`, and a method as in `Raft.Append`.
+pub fn definitions(source: &str) -> Result<Definitions> {
     let tokens: TokenStream = source.parse().map_err(|error| anyhow!("{error}"))?;
     let mut found = Vec::new();
     collect(tokens, "", "", &mut found);
@@ -16,7 +16,7 @@ pub fn definitions(source: &str) -> Result<Vec<(String, String)>> {
 
 /// `scope` has the names of the enclosing blocks. `group` names the enclosing `oneof`, whose tags belong to
 /// its message.
-fn collect(tokens: TokenStream, scope: &str, group: &str, found: &mut Vec<(String, String)>) {
+fn collect(tokens: TokenStream, scope: &str, group: &str, found: &mut Definitions) {
     for statement in statements(tokens) {
         let (head, body) = split_block(&statement).unwrap_or((&statement, TokenStream::new()));
         let [TokenTree::Ident(keyword), name, rest @ ..] = head else {

@@ -6,10 +6,7 @@ use proc_macro2::TokenTree;
 use quote::ToTokens;
 use syn::{Attribute, Item, ItemEnum, ItemMacro, ItemStruct, Meta, Variant};
 
-use super::tokens::{is_punct, print, split_block, statements};
-
-/// Pairs of a name, such as `Task.1`, and its definition.
-type Definitions = Vec<(String, String)>;
+use super::tokens::{Definitions, is_punct, print, split_block, statements};
 
 /// Returns the protobuf fields and enum values outside of test modules.
 pub fn messages(source: &str) -> Result<Definitions> {

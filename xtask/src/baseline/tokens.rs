@@ -2,6 +2,9 @@
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
+/// Pairs of a name, such as `Task.1`, and its printed definition.
+pub type Definitions = Vec<(String, String)>;
+
 /// Splits `tokens` after each `;` and after each block in braces. Drops the semicolons and the attributes.
 pub fn statements(tokens: TokenStream) -> Vec<Vec<TokenTree>> {
     let (mut all, mut current) = (Vec::new(), Vec::new());
