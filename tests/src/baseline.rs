@@ -16,7 +16,7 @@ use crate::{command, http, swarm, until, workspace};
 
 const ARCHIVE: &str = "tests/baseline/state.tar.gz";
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Where both nodes have the archive's files. The state has the path of the backups, so it must not vary.
+/// Where both nodes mount the archive's files. The path is fixed, because the saved state refers to it.
 const FILES: &str = "/run/baseline";
 /// 100 years, so that the archive's certificates do not expire.
 const CERT_EXPIRY: &str = "876000h";
@@ -38,7 +38,7 @@ const OBJECTS: [(&str, &[&str]); 6] = [
 pub fn save(agent: PathBuf) -> Result<()> {
     let swarm = Swarm::start(Cluster::builder("baseline").agent(agent))?;
     let (manager, worker) = swarm.nodes();
-    // The manager gets a snapshot, and log entries after it.
+    // The short interval forces a Raft snapshot. It is raised below, so that log entries follow the snapshot.
     swarm::form_with_options(
         &swarm.cluster,
         1,
@@ -196,7 +196,7 @@ fn start_from_archive(node: &Node) -> Result<()> {
     node.start_agent()
 }
 
-/// A later build may add members to an object.
+/// Checks that `actual` has all values of `saved`. A later build may add members to an object.
 fn ensure_contains(actual: &Value, saved: &Value) -> Result<()> {
     match (actual, saved) {
         (Value::Object(_), Value::Object(members)) => members.iter().try_for_each(|(name, member)| {

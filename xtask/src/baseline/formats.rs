@@ -12,7 +12,7 @@ use super::{protobuf_files, rust_types};
 use crate::files;
 
 const FILE: &str = "tests/baseline/formats.txt";
-/// The definition of a name that was removed. Older builds still give it their meaning.
+/// Marks a removed tag. It must not be reused, because older builds still read it as the old field.
 const RESERVED: &str = "reserved";
 /// The crate whose C layouts are in maps and packets.
 const LAYOUTS_CRATE: &str = "ebpf/common";

@@ -10,7 +10,7 @@ use super::tokens::{Definitions, is_punct, print, split_block, statements};
 
 /// Returns the protobuf fields and enum values outside of test modules.
 pub fn messages(source: &str) -> Result<Definitions> {
-    // Parsing all files takes ten seconds.
+    // Most files have no message, and parsing them would add ten seconds to lint.
     if !source.contains("prost") && !source.contains("Enumeration") {
         return Ok(Vec::new());
     }
