@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::blocking::in_place;
 use skep_common::chain;
 use skep_model::id::object_id;
 use skep_model::*;
@@ -41,15 +42,14 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
         if time.advance(log.now()) {
             skip_cache = SkipCache::default();
         }
-        failures.observe(&current, time.now());
-        skip_cache.prepare(&current);
-        let plan = plan(
-            &current,
-            time,
-            &mut || object_id(rand::random()),
-            &failures,
-            &skip_cache,
-        );
+        // A new leader's first round reads all tasks. That takes seconds in a large swarm, and must not delay
+        // the requests of nodes and other managers.
+        let plan = in_place(|| {
+            failures.observe(&current, time.now());
+            skip_cache.prepare(&current);
+            let mut new_id = || object_id(rand::random());
+            plan(&current, time, &mut new_id, &failures, &skip_cache)
+        });
         let changes = plan.changes();
         if !changes.is_empty() {
             tracing::debug!(changes = changes.len(), "planned");

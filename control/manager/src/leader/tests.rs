@@ -3,6 +3,7 @@
 mod assignments;
 mod bans;
 mod heartbeats;
+mod long_rounds;
 mod planning;
 mod reporting;
 mod rotation;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::blocking::in_place;
 use skep_model::*;
 use skep_orchestrator::assign::incremental_cache::Catalog;
 use skep_orchestrator::assign::node_view::View;
@@ -99,7 +100,8 @@ impl Feed {
     async fn run_round(&mut self, dispatcher: &Dispatcher, state: Arc<ClusterState>) -> Round {
         if !Arc::ptr_eq(&self.state, &state) {
             dispatcher.sync_with_state(&self.state, &state);
-            self.catalog.sync(&state);
+            // A new leader encodes all assignments here, which takes seconds in a large swarm.
+            in_place(|| self.catalog.sync(&state));
             self.state = state;
         }
         let subscribers = dispatcher.subscribers();
