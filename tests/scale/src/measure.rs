@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -126,21 +127,26 @@ async fn kill_leader(swarm: &mut Swarm, nodes: u32) -> Result<Value> {
     let mut dead = swarm.managers.remove(leader);
     let phase = swarm.begin("the leader dies")?;
     dead.process.kill()?;
-    for attempt in 0.. {
-        let config = json!({"Name": format!("after-{attempt}"), "Data": "eA=="});
-        match swarm.managers[0]
-            .api
-            .call("POST", "/configs/create", &config)
-            .await
-        {
-            Ok(_) => break,
-            Err(error) if phase.started.elapsed() > Duration::from_secs(60) => return Err(error),
-            Err(_) => sleep(Duration::from_millis(20)).await,
-        }
-    }
+    // A follower's write takes longer than the leader's, and either manager may win the election.
+    let writes = swarm.managers.iter().enumerate();
+    try_join_all(writes.map(|(number, manager)| first_write(&manager.api, number))).await?;
     let first_write_s = phase.started.elapsed().as_secs_f64();
     swarm.until_complete_sets(nodes).await?;
     let mut metrics = swarm.end(phase).await?;
     metrics["first_write_s"] = first_write_s.into();
     Ok(metrics)
+}
+
+/// Repeats a write through the manager with this number until it succeeds.
+async fn first_write(api: &Api, number: usize) -> Result<()> {
+    let start = Instant::now();
+    for attempt in 0.. {
+        let config = json!({"Name": format!("after-{number}-{attempt}"), "Data": "eA=="});
+        match api.call("POST", "/configs/create", &config).await {
+            Ok(_) => break,
+            Err(error) if start.elapsed() > Duration::from_secs(60) => return Err(error),
+            Err(_) => sleep(Duration::from_millis(20)).await,
+        }
+    }
+    Ok(())
 }
