@@ -133,7 +133,9 @@ fn install_packages(missing: &[&Prerequisite]) -> Result<()> {
         .iter()
         .filter(|need| matches!(need.source, Source::Packages(_)));
     let groups = Vec::from_iter(groups.map(|need| apt::resolve(need.packages())));
-    match apt::install(&apt::without_conflicts(&groups, apt::can_install)) {
+    let packages = apt::without_conflicts(&groups, apt::can_install);
+    apt::download(&packages)?;
+    match apt::install(&packages) {
         // Only dpkg finds out that two packages have the same file.
         Err(error) if !apt::was_interrupted() => {
             step::print_line(&format!(

@@ -39,19 +39,19 @@ pub fn refresh() -> Result<()> {
     Ok(())
 }
 
-/// A machine often refreshes its lists just after it has booted. apt cannot wait for that lock, and has no exit
-/// code for it.
-fn retry_while_locked(mut update: impl FnMut() -> Result<()>, delay: Duration) -> Result<()> {
+/// A machine often refreshes its lists and downloads upgrades just after it has booted. apt cannot wait for
+/// those locks, and has no exit code for them.
+fn retry_while_locked(mut run: impl FnMut() -> Result<()>, delay: Duration) -> Result<()> {
     for _ in 0..LOCK_RETRIES {
-        match update() {
+        match run() {
             Err(error) if error.to_string().contains("E: Could not get lock") => {
-                step::print_line("    waiting for another program that refreshes the package lists");
+                step::print_line("    waiting for another program that uses apt");
                 std::thread::sleep(delay);
             }
             result => return result,
         }
     }
-    update()
+    run()
 }
 
 /// Replaces each `a|b` with `a` if this release has such a package, and otherwise with `b`.
@@ -99,6 +99,20 @@ pub fn without_conflicts<'a>(groups: &[Vec<&'a str>], can_install: impl Fn(&[&st
         let more = [&accepted[..], group].concat();
         if can_install(&more) { more } else { accepted }
     })
+}
+
+/// Downloads packages into apt's cache. Unlike [`install`], this stops at Ctrl-C. Needs [`refresh`].
+pub fn download(packages: &[&str]) -> Result<()> {
+    if packages.is_empty() {
+        return Ok(());
+    }
+    let download = || {
+        let mut apt = apt("install");
+        apt.args(["--download-only", "--no-remove", "--no-upgrade"]);
+        apt.args(packages);
+        step::run_quiet("download packages", &mut root::command(apt))
+    };
+    retry_while_locked(download, LOCK_RETRY_DELAY)
 }
 
 /// Installs packages, but neither starts nor enables their services. Needs [`refresh`].

@@ -42,7 +42,6 @@ run_dpkg() {
     are_installed "$@"
 }
 
-[ -e "$journal" ] || apt_install --no-upgrade --download-only "$@"
 # dpkg finishes after Ctrl-C: it has its own session, and tee keeps reading its output.
 export -f apt_install are_installed run_dpkg
 setsid --fork --wait bash -euo pipefail -c 'run_dpkg "$@" 2>&1 | tee -p /dev/null' bash "$@"
