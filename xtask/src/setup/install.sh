@@ -23,13 +23,15 @@ are_installed() {
 run_dpkg() {
     exec 9>/run/skep-xtask-packages.lock
     flock --nonblock 9 || { echo "waiting for an earlier installation" && flock 9; }
-    local is_repair=false dangling link
+    local is_repair=false damaged dangling link
     # A package that was removed but not purged has left links that would enable its services again.
     mapfile -t dangling < <(find /etc/systemd/system -path '*.wants/*' -xtype l)
     if [ -e "$journal" ]; then
         is_repair=true
         dpkg --force-confold --configure --pending || true
-        apt_install --fix-broken || true
+        # dpkg cannot configure a package that it has unpacked only in part.
+        mapfile -t damaged < <(dpkg-query --show --showformat '${db:Status-Eflag} ${binary:Package}\n' | sed -n 's/^reinstreq //p')
+        apt_install --fix-broken --reinstall "${damaged[@]}" || true
     fi
     echo "$@" >"$journal.new"
     sync "$journal.new"
