@@ -219,10 +219,10 @@ pub fn with_pdeathsig(command: &Command) -> Command {
 }
 
 /// Ctrl-C does not reach a command in its own process group. timeout(1) passes the signal for the caller's
-/// death on to that whole group.
+/// death on to that whole group. The timeout of uutils does that only with a limit (uutils/coreutils#10234).
 fn ending_with_caller(command: &Command) -> Command {
     let mut setpriv = Command::new("setpriv");
-    setpriv.args(["--pdeathsig", "TERM", "--", "timeout", "0"]);
+    setpriv.args(["--pdeathsig", "TERM", "--", "timeout", "365d"]);
     wrap(setpriv, command)
 }
 
