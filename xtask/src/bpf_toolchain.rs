@@ -43,12 +43,15 @@ impl Compiler {
         compiler.context("the compiler of the eBPF programs is missing: run `cargo xtask build-ebpf`")
     }
 
-    /// Returns [`TOOLCHAIN`], if it is installed with rust-src.
+    /// Returns [`TOOLCHAIN`], if it is completely installed, with rust-src.
     pub fn from_rustup(mut rustup: Command) -> Result<Self> {
         rustup.args(["run", TOOLCHAIN, "rustc", "--print=sysroot"]);
         let sysroot = PathBuf::from(output(&mut rustup)?);
         let core = sysroot.join("lib/rustlib/src/rust/library/core");
         ensure!(core.is_dir(), "Rust {TOOLCHAIN} has no rust-src");
+        // rustup writes this file last, so an interrupted installation has none.
+        let manifest = sysroot.join("lib/rustlib/multirust-channel-manifest.toml");
+        ensure!(manifest.is_file(), "Rust {TOOLCHAIN} is incomplete");
         Ok(Self::Rustup { sysroot })
     }
 

@@ -106,7 +106,9 @@ mod tests {
 
     use super::*;
 
-    const DOWNLOAD: &str = "mkdir -p lib/rustlib/src/rust/library/core";
+    const PARTIAL_DOWNLOAD: &str = "mkdir -p lib/rustlib/src/rust/library/core";
+    const DOWNLOAD: &str =
+        "mkdir -p lib/rustlib/src/rust/library/core && touch lib/rustlib/multirust-channel-manifest.toml";
 
     /// A stand-in for rustup, which logs its arguments, and runs `install` for `rustup toolchain`.
     fn rustup(sysroot: &Path, install: &str) -> impl Fn() -> Command {
@@ -129,8 +131,8 @@ mod tests {
     }
 
     #[test]
-    fn debian_is_used_if_rustup_fails_stalls_or_installs_no_sources() {
-        for install in ["false", "sleep 3000", "true"] {
+    fn debian_is_used_if_rustup_fails_stalls_or_installs_only_a_part() {
+        for install in ["false", "sleep 3000", "true", PARTIAL_DOWNLOAD] {
             let dir = tempfile::tempdir().unwrap();
             let timeout = Ok(Duration::from_millis(300));
             let compiler = install_compiler(rustup(dir.path(), install), timeout, || Ok(Compiler::Debian));
