@@ -30,8 +30,13 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     attach("proc", "/proc", "proc")?;
     if let Some(run) = arguments.value("--run") {
         new_sys()?;
+        let resolver = Path::new("/etc/resolv.conf");
+        // The path may lead through a linked directory, as with resolvconf. The new /run breaks that link.
+        let target = resolver.canonicalize();
         new_run(Path::new(run))?;
-        create_link_target(Path::new("/etc/resolv.conf"))?;
+        for link in target.as_deref().into_iter().chain([resolver]) {
+            create_link_target(link)?;
+        }
     }
     for pair in arguments.values("--bind") {
         let (from, to) = pair
