@@ -191,6 +191,7 @@ impl Turn {
         while self.0.swap(0, Ordering::Acquire) == 0 {
             self.futex(libc::FUTEX_WAIT, 0);
         }
+        threads::wait_for_exit();
     }
 
     fn futex(&self, operation: i32, value: usize) {
