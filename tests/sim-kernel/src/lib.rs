@@ -17,7 +17,7 @@ mod unit;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,6 +31,8 @@ pub use unit::{block_on, isolate};
 pub type HostId = usize;
 
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
+/// The id of the thread that has ended and handed over its turn, or 0.
+static EXITING: AtomicI32 = AtomicI32::new(0);
 
 thread_local! {
     /// `None` for a thread outside of the simulation, and while a thread is inside the kernel.
@@ -187,17 +189,35 @@ impl Turn {
         self.futex(libc::FUTEX_WAKE, 1);
     }
 
+    /// Hands over the last turn of the calling thread.
+    fn give_at_exit(&self) {
+        // SAFETY: the call takes no pointers.
+        EXITING.store(unsafe { libc::gettid() }, Ordering::Relaxed);
+        self.give();
+    }
+
     fn wait(&self) {
         while self.0.swap(0, Ordering::Acquire) == 0 {
             self.futex(libc::FUTEX_WAIT, 0);
         }
-        threads::wait_for_exit();
+        wait_for_exit();
     }
 
     fn futex(&self, operation: i32, value: usize) {
         let operation = (operation | libc::FUTEX_PRIVATE_FLAG) as usize;
         // SAFETY: the futex lives as long as `self`.
         unsafe { real(libc::SYS_futex, &[self.0.as_ptr() as usize, operation, value]) };
+    }
+}
+
+/// Waits until the thread that has just ended is gone. glibc frees its stack and its cached memory after its
+/// last turn. Otherwise later addresses, and the steps that depend on them, would vary between two runs.
+fn wait_for_exit() {
+    let thread = EXITING.swap(0, Ordering::Relaxed) as usize;
+    let process = std::process::id() as usize;
+    // SAFETY: the call takes no pointers, and signal 0 only checks that the thread exists.
+    while thread != 0 && unsafe { real(libc::SYS_tgkill, &[process, thread, 0]) } == 0 {
+        std::thread::yield_now();
     }
 }
 

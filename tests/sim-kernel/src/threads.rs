@@ -4,7 +4,6 @@
 
 use std::ffi::{c_int, c_long, c_uint, c_void};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use libc::{pthread_attr_t, pthread_t, timespec};
@@ -16,9 +15,6 @@ use super::{CURRENT_THREAD, Turn, block, enter, libc_symbol, real};
 const EPOCH_S: i64 = 1_798_761_600;
 /// The monotonic clock begins here, so that the code can subtract durations from it.
 const UPTIME: Duration = Duration::from_secs(1_000_000);
-
-/// The id of the thread that has ended and handed over its turn, or 0.
-static EXITING: AtomicI32 = AtomicI32::new(0);
 
 type Main = extern "C" fn(*mut c_void) -> *mut c_void;
 
@@ -232,20 +228,8 @@ extern "C" fn end(_: *mut c_void) {
         kernel.next_turn()
     });
     CURRENT_THREAD.set(None);
-    // SAFETY: the call takes no pointers.
-    EXITING.store(unsafe { libc::gettid() }, Ordering::Relaxed);
-    next.expect("this thread belongs to the simulation").give();
-}
-
-/// Waits until the thread that has just ended is gone. glibc frees its stack and its cached memory after
-/// [`end`]. Otherwise later addresses, and the steps that depend on them, would vary between two runs.
-pub fn wait_for_exit() {
-    let thread = EXITING.swap(0, Ordering::Relaxed) as usize;
-    let process = std::process::id() as usize;
-    // SAFETY: the call takes no pointers, and signal 0 only checks that the thread exists.
-    while thread != 0 && unsafe { real(libc::SYS_tgkill, &[process, thread, 0]) } == 0 {
-        std::thread::yield_now();
-    }
+    next.expect("this thread belongs to the simulation")
+        .give_at_exit();
 }
 
 #[unsafe(no_mangle)]
