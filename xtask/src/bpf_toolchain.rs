@@ -49,7 +49,7 @@ impl Compiler {
         let sysroot = PathBuf::from(output(&mut rustup)?);
         let core = sysroot.join("lib/rustlib/src/rust/library/core");
         ensure!(core.is_dir(), "Rust {TOOLCHAIN} has no rust-src");
-        // rustup writes this file last, so an interrupted installation has none.
+        // rustup writes this file after all components, so an interrupted installation has none.
         let manifest = sysroot.join("lib/rustlib/multirust-channel-manifest.toml");
         ensure!(manifest.is_file(), "Rust {TOOLCHAIN} is incomplete");
         Ok(Self::Rustup { sysroot })

@@ -210,8 +210,8 @@ impl Turn {
     }
 }
 
-/// Waits until the thread that has just ended is gone. glibc frees its stack and its cached memory after its
-/// last turn. Otherwise later addresses, and the steps that depend on them, would vary between two runs.
+/// Waits until the thread that has just ended is gone. That thread still cleans up after its last turn,
+/// for example its stack. If the next thread ran meanwhile, a seed would not always repeat its steps.
 fn wait_for_exit() {
     let thread = EXITING.swap(0, Ordering::Relaxed) as usize;
     let process = std::process::id() as usize;
