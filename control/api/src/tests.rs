@@ -4,6 +4,7 @@
 mod addresses;
 mod cli;
 mod clients;
+mod daemon_stub;
 mod dns_zones;
 mod engine_proxy;
 mod engine_stub;
@@ -32,8 +33,9 @@ use tokio_util::sync::DropGuard;
 
 use super::InboundTunnel;
 use super::io::engine::Engine;
+use daemon_stub::DaemonStub;
 use engine_stub::EngineStub;
-use swarm_stub::{DaemonStub, SwarmStub};
+use swarm_stub::SwarmStub;
 
 /// A running API server and its client. Dropping it stops everything.
 pub struct TestServer {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::swarm_stub::DaemonStub;
+use super::daemon_stub::DaemonStub;
 use super::{inactive, manager};
 use crate::core::query::encode;
 use crate::daemon::Membership;

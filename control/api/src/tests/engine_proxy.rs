@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::swarm_stub::engine_id;
+use super::daemon_stub::engine_id;
 use super::{inactive, manager};
 use crate::response::{empty_body, full_body};
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::swarm_stub::DaemonStub;
+use super::daemon_stub::DaemonStub;
 use super::{inactive, manager};
 use crate::core::query::encode;
 use crate::daemon::{Membership, NodeDaemon};

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 use skep_model::{Change, Dsr, NodeDescription, ReportNode};
 
 use super::cli::docker;
-use super::swarm_stub::{DaemonStub, NODE};
+use super::daemon_stub::DaemonStub;
+use super::swarm_stub::NODE;
 use super::{TestServer, inactive, manager};
 use crate::daemon::Membership;
 
