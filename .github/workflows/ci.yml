@@ -33,15 +33,16 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The upgrade test looks for the tag of the previous release.
+          # The upgrade test builds the baseline from the history.
           fetch-depth: 0
-      - name: Download the previous release
+      - name: Download the baseline's package
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          tag=$(git tag --list 'v[0-9]*' --merged HEAD --no-contains HEAD --sort=version:refname | tail -n 1)
-          [ -z "$tag" ] || gh release download "$tag" --pattern 'skep_*_amd64.deb' --dir target/released ||
-            echo "$tag is not published, so the tests build it"
+          revision=$(cat tests/baseline/revision)
+          mkdir -p target/baseline
+          gh release download "$revision" --pattern 'skep_*_amd64.deb' --output "target/baseline/$revision.deb" ||
+            echo "$revision is not published, so the tests build it"
       # Only main saves the cache, and only pull requests use it. So main and releases are always tested with a new build.
       - name: Restore the built dependencies
         id: cache

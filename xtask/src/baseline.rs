@@ -9,13 +9,16 @@ mod tokens;
 use anyhow::Result;
 
 use crate::setup::{self, Purpose};
-use crate::{build_agent, build_ebpf, host, root, step};
+use crate::{build_agent, build_ebpf, host, release, root, step};
 
 pub fn run() -> Result<()> {
     host::check(host::NODES, false)?;
     setup::run(Purpose::DEMO, false)?;
     build_ebpf::run()?;
     let agent = build_agent::for_nodes(false)?;
+    if !root::is_elevated() {
+        release::baseline::save_revision()?;
+    }
     root::elevate()?;
     step::timed("save the state of a swarm", || skep_tests::baseline::save(agent))?;
     step::timed("list the formats", formats::save)

@@ -67,7 +67,7 @@ enum Command {
         #[arg(long, value_name = "FOLDER")]
         from: Option<std::path::PathBuf>,
     },
-    /// Rewrites tests/baseline with this build's formats and state, which later builds must read.
+    /// Makes this commit the baseline: later builds must read its formats and state, and upgrade its swarms.
     Baseline,
     /// Builds the Debian package, and an archive for other distributions.
     Package(package::Options),

@@ -8,13 +8,13 @@
 
 mod apt;
 mod artifacts;
+pub mod baseline;
 mod changelog;
 mod checks;
 mod commit;
 mod compile;
 mod git;
 mod key;
-pub mod previous;
 mod rpm;
 mod sbom;
 pub mod test_key;

@@ -24,7 +24,7 @@ use skep_tests::testbox;
 use self::layer::{Layer, MEASURING, STAGES};
 use self::runner::{Runner, cargo_test};
 use self::summary::Summary;
-use crate::release::{previous, test_key};
+use crate::release::{baseline, test_key};
 use crate::setup::{self, Purpose};
 use crate::{bench, build_agent, build_ebpf, host, package, prebuild, root, step};
 
@@ -230,7 +230,7 @@ fn runner(agent: PathBuf, layers: &[Layer], options: &Options) -> Result<Runner>
         selection: options.selection(),
         is_alone: options.alone,
         filters: options.filters.clone(),
-        released: None,
+        baseline: None,
         report: skep_tests::target_dir().join("test-report.jsonl"),
     };
     fs::write(&runner.report, "").with_context(|| format!("write {}", runner.report.display()))?;
@@ -243,7 +243,7 @@ fn runner(agent: PathBuf, layers: &[Layer], options: &Options) -> Result<Runner>
         step::timed("make a repository", || {
             test_key::make_repository(&package::current_package())
         })?;
-        runner.released = previous::package()?;
+        runner.baseline = baseline::package()?;
     }
     Ok(runner)
 }

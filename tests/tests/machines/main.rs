@@ -11,10 +11,11 @@
 //! (`migrate_routing_mesh.rs`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program
-//! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a
-//! release exists, `SKEP_PACKAGE_RELEASED` names its package, and `release_upgrade.rs` runs last.
+//! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`).
+//! `SKEP_PACKAGE_BASELINE` names the baseline's package, with which `baseline_upgrade.rs` runs last.
 
 mod apt_repository;
+mod baseline_upgrade;
 mod boot_rules;
 mod docker_stop;
 mod firewall;
@@ -28,7 +29,6 @@ mod migrate_single_host;
 mod migrate_volume_setups;
 mod operations;
 mod recovery;
-mod release_upgrade;
 mod unpacked_package;
 mod vagrant;
 
@@ -75,13 +75,15 @@ fn main() -> ExitCode {
         run_main_suite(),
         suite::run(|| boot(&[0; volume_setups::NODES]), migrate_volume_setups::TESTS),
     ]);
-    let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
-        println!("no earlier release has a tag here, so no upgrade from a release is tested");
+    let Some(package) = std::env::var_os("SKEP_PACKAGE_BASELINE") else {
+        println!(
+            "no upgrade from the baseline is tested: that needs the slow tests, and a clone with its history"
+        );
         return main_suite;
     };
     let upgrade = suite::run(
-        move || release_upgrade::build_fixture(boot(&[0; 3])?, package.as_ref()),
-        release_upgrade::TESTS,
+        move || baseline_upgrade::build_fixture(boot(&[0; 3])?, package.as_ref()),
+        baseline_upgrade::TESTS,
     );
     suite::all([main_suite, upgrade])
 }

@@ -61,12 +61,19 @@ impl Git {
             .map(Some)
     }
 
-    /// The highest released version among the ancestors of the checked-out commit, without that commit
-    /// itself.
-    pub fn previous_release(&self) -> Result<Option<Version>> {
-        let tags = self.run(&["tag", "--list", "--merged", "HEAD", "--no-contains", "HEAD"])?;
-        let versions = tags.lines().filter_map(|tag| tag.strip_prefix('v')?.parse().ok());
-        Ok(versions.max())
+    /// Names the checked-out commit: by the tag of its release, or else by its id.
+    pub fn revision(&self) -> Result<String> {
+        let tags = self.run(&["tag", "--list", "--points-at", "HEAD"])?;
+        let mut versions = tags.lines().filter_map(|tag| tag.strip_prefix('v')?.parse().ok());
+        versions.next().map(Version::tag).map_or_else(|| self.head(), Ok)
+    }
+
+    /// False for a shallow clone, and for an unpacked archive of the sources.
+    pub fn has_history(&self) -> Result<bool> {
+        Ok(
+            self.root.join(".git").exists()
+                && self.run(&["rev-parse", "--is-shallow-repository"])? == "false",
+        )
     }
 
     /// Checks `commit` out into `dir`, as a temporary detached working tree (git-worktree(1)). If a failed

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use super::baseline::use_checkout;
 use super::git::Git;
-use super::previous::use_checkout;
 use super::tool;
 use super::version::Version;
 use crate::architecture::Architecture;

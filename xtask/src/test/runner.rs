@@ -26,8 +26,8 @@ pub struct Runner {
     pub is_alone: bool,
     /// Parts of the names of the tests to run. Empty for all tests.
     pub filters: Vec<String>,
-    /// The package of the previous release, if there is one.
-    pub released: Option<PathBuf>,
+    /// The package of the baseline, if an upgrade from it is tested.
+    pub baseline: Option<PathBuf>,
     /// The file to which suites append their results.
     pub report: PathBuf,
 }
@@ -152,9 +152,9 @@ impl Runner {
                 .env("SKEP_PACKAGE_NEXT", package::next_package())
                 .env("SKEP_REPOSITORY", test_key::repository_dir())
                 .envs(
-                    self.released
+                    self.baseline
                         .iter()
-                        .map(|package| ("SKEP_PACKAGE_RELEASED", package)),
+                        .map(|package| ("SKEP_PACKAGE_BASELINE", package)),
                 );
         }
     }
