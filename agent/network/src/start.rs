@@ -31,7 +31,6 @@ use crate::driver::io::{bridge_classifier, ipv6_default_route, socket as driver_
 use crate::encryption::io::key_file::KeyFile;
 use crate::encryption::io::{devices, tunnel};
 use crate::firewall::io::conntrack::Conntrack;
-use crate::firewall::io::input_filter::InputFilter;
 use crate::firewall::io::user_rules::UserRules;
 use crate::firewall::io::{boot, nftables, watcher};
 use crate::floating_ip::io::address_probe::AddressProber;
@@ -153,7 +152,6 @@ pub async fn start(
         egress_ipv6: EgressIpv6::default(),
         gwbridge_outage: Outage::default(),
         ipv6_servers: Ipv6Servers::default(),
-        input_filter: InputFilter::default(),
         ban_maps: BanMaps::default(),
         ban_table: BanTable::default(),
         resolvers: Resolvers::new(dns.handle()),

@@ -21,8 +21,11 @@ struct Row {
     /// The options with which the administrator has created `docker_gwbridge`. `$B` is the bridge driver's prefix.
     gwbridge: &'static str,
     rules: &'static str,
-    /// The clients that connect: the LAN by `v4` and `v6`, and the `node` at 127.0.0.1.
+    /// The clients that connect: the LAN by `v4` and `v6`, and the `node` at 127.0.0.1. The node's containers dial
+    /// its address from an `overlay` and from a `bridge` network, and the former also dials its `gateway`.
     open: &'static str,
+    /// Whether Swarm refuses `bridge`. Docker 29 has removed that inconsistency (moby commit 1ad9599da7).
+    isolates_bridge: bool,
     /// A text in `skep status`. Without one, the status is `healthy`.
     finding: &'static str,
     /// An event on Skep's node, after which the same clients must connect.
@@ -34,7 +37,8 @@ const DEFAULTS: Row = Row {
     flags: "",
     gwbridge: "",
     rules: "",
-    open: "v4 v6 node",
+    open: "v4 v6 node overlay gateway bridge",
+    isolates_bridge: false,
     finding: "",
     then: |_| Ok(()),
 };
@@ -42,34 +46,42 @@ const DEFAULTS: Row = Row {
 /// Closes both ports in `INPUT`, as `ufw deny` does.
 const DENY: &str =
     "for tool in iptables ip6tables; do $tool -A INPUT -i eth0 -p tcp --dport 8081:8082 -j REJECT; done";
+/// Closes both ports to the node's containers too, as ufw's default policy does.
+const DENY_ALL: &str =
+    "for tool in iptables ip6tables; do $tool -A INPUT ! -i lo -p tcp --dport 8081:8082 -j REJECT; done";
+const DENY_BRIDGE: &str =
+    "nft 'table inet mine { chain input { type filter hook input priority 0; iifname docker0 reject; }; }'";
 const BAN_IPV6: &str = "ip6tables -I DOCKER-USER -s 2001:db8:50::250 -j DROP";
 const IPV6: &str = "--ipv6 --subnet fd00:18::/64";
 
 #[rustfmt::skip]
 const ROWS: &[Row] = &[
-    Row { rules: DENY, open: "v4 node", ..DEFAULTS },
+    Row { rules: DENY, open: "v4 node overlay gateway bridge", ..DEFAULTS },
+    Row { rules: DENY_ALL, open: "v4 node", then: Node::restart_agent, ..DEFAULTS },
+    Row { rules: DENY_BRIDGE, open: "v4 v6 node overlay gateway", ..DEFAULTS },
     // These settings concern only other networks.
     Row {
         json: r#""ip": "127.0.0.1", "icc": false, "ip-masq": false,"#,
         flags: "--default-network-opt=bridge=$B.host_binding_ipv4=127.0.0.1",
         rules: BAN_IPV6,
+        isolates_bridge: true,
         ..DEFAULTS
     },
-    Row { json: r#""iptables": false,"#, rules: DENY, open: "node", then: restart_agent_with_damaged_file, ..DEFAULTS },
+    Row { json: r#""iptables": false,"#, rules: DENY, open: "node overlay gateway bridge", then: restart_agent_with_damaged_file, ..DEFAULTS },
     Row { flags: "--iptables=false", ..DEFAULTS },
     Row { flags: "--iptables=false --userland-proxy=false", open: "", ..DEFAULTS },
-    Row { json: r#""userland-proxy": false,"#, open: "v4 node", ..DEFAULTS },
-    Row { json: r#""userland-proxy": false,"#, gwbridge: IPV6, ..DEFAULTS },
-    Row { flags: "--ip6tables=false", gwbridge: IPV6, rules: DENY, open: "v4 node", ..DEFAULTS },
-    Row { gwbridge: IPV6, rules: BAN_IPV6, open: "v4 node", finding: "refuses IPv6 clients", ..DEFAULTS },
+    Row { json: r#""userland-proxy": false,"#, open: "v4 node bridge", isolates_bridge: true, ..DEFAULTS },
+    Row { json: r#""userland-proxy": false,"#, gwbridge: IPV6, isolates_bridge: true, ..DEFAULTS },
+    Row { flags: "--ip6tables=false", gwbridge: IPV6, rules: DENY, open: "v4 node overlay gateway bridge", ..DEFAULTS },
+    Row { gwbridge: IPV6, rules: BAN_IPV6, open: "v4 node overlay gateway bridge", finding: "refuses IPv6 clients", ..DEFAULTS },
     Row { gwbridge: "-o $B.host_binding_ipv4=127.0.0.1", open: "node", then: reboot, ..DEFAULTS },
     Row { gwbridge: "-o $B.host_binding_ipv4=::", open: "v6", ..DEFAULTS },
     Row { gwbridge: "--ipv6 -o $B.gateway_mode_ipv4=routed", open: "v6", ..DEFAULTS },
-    Row { gwbridge: "--ipv6 -o $B.gateway_mode_ipv6=routed", open: "v4 node", ..DEFAULTS },
+    Row { gwbridge: "--ipv6 -o $B.gateway_mode_ipv6=routed", open: "v4 node overlay gateway bridge", ..DEFAULTS },
     Row {
         flags: "--ip-forward=false",
         rules: "sysctl -w net.ipv4.ip_forward=0",
-        open: "v6 node",
+        open: "v6 node overlay gateway bridge",
         finding: "ip_forward is 0",
         ..DEFAULTS
     },
@@ -117,10 +129,18 @@ fn run(row: &Row, is_skep: bool) -> Result<()> {
     node.docker_ok(&words(
         "run --detach --restart always --network app --publish 8082:80 skep-test skep-testbox serve --address ::",
     ))?;
-    expect_clients(&cluster, row)?;
+    node.docker_ok(&words(
+        "run --detach --restart always --name overlay --network app skep-test",
+    ))?;
+    node.docker_ok(&words("run --detach --restart always --name bridge skep-test"))?;
+    let expected = match row.isolates_bridge && !is_skep {
+        true => row.open.trim_end_matches(" bridge"),
+        false => row.open,
+    };
+    expect_clients(&cluster, expected)?;
     if is_skep {
         (row.then)(node)?;
-        expect_clients(&cluster, row).context("afterwards")?;
+        expect_clients(&cluster, expected).context("afterwards")?;
     }
     match row.finding {
         _ if !is_skep => Ok(()),
@@ -132,19 +152,19 @@ fn run(row: &Row, is_skep: bool) -> Result<()> {
     }
 }
 
-fn expect_clients(cluster: &Cluster, row: &Row) -> Result<()> {
+fn expect_clients(cluster: &Cluster, expected: &str) -> Result<()> {
     for port in [8081, 8082] {
         // An open port may need a moment, but a closed one must never be open.
         let (open, _) = until("the open ports", TIMEOUT, || {
             let open = clients(cluster, port)?;
-            let is_wrong = open.iter().any(|client| !row.open.contains(client));
+            let is_wrong = open.iter().any(|client| !expected.contains(client));
             ensure!(
-                is_wrong || open.join(" ") == row.open,
+                is_wrong || open.join(" ") == expected,
                 "only {open:?} reach port {port}"
             );
             Ok(Some(open.join(" ")))
         })?;
-        ensure!(open == row.open, "{open} reach port {port}");
+        ensure!(open == expected, "{open} reach port {port}");
     }
     Ok(())
 }
@@ -199,6 +219,9 @@ fn clients(cluster: &Cluster, port: u16) -> Result<Vec<&'static str>> {
         ("v4", "192.168.50.1"),
         ("v6", "[2001:db8:50::1]"),
         ("node", "127.0.0.1"),
+        ("overlay", "192.168.50.1"),
+        ("gateway", "$(ip route | awk '/^default/ { print $3 }')"),
+        ("bridge", "192.168.50.1"),
     ] {
         let get = [
             "get",
@@ -206,9 +229,14 @@ fn clients(cluster: &Cluster, port: u16) -> Result<Vec<&'static str>> {
             "--timeout-ms",
             "1500",
         ];
+        let script = format!("skep-testbox {}", get.join(" "));
         let output = match name {
+            "v4" | "v6" => cluster.client.testbox(&get)?,
             "node" => cluster.node(1).testbox(&get)?,
-            _ => cluster.client.testbox(&get)?,
+            "bridge" => cluster.node(1).docker(&["exec", "bridge", "sh", "-c", &script])?,
+            _ => cluster
+                .node(1)
+                .docker(&["exec", "overlay", "sh", "-c", &script])?,
         };
         open.extend(
             replies(&output)?

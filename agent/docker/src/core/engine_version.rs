@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 /// Major, minor and patch number.
-type Release = (u32, u32, u32);
+pub type Release = (u32, u32, u32);
 
 const OLDEST: Release = (20, 10, 0);
 /// These releases unlock a mutex that they have not locked when a container leaves the network of a plugin,
@@ -34,7 +34,8 @@ pub fn check(version: &str) -> Result<(), Unsupported> {
     }
 }
 
-fn parse(version: &str) -> Option<Release> {
+/// Returns `None` for another format than that of [`check`].
+pub fn parse(version: &str) -> Option<Release> {
     let mut numbers = version.split(|c: char| !c.is_ascii_digit());
     let mut next = || numbers.next()?.parse().ok();
     Some((next()?, next()?, next()?))

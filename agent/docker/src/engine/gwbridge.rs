@@ -129,6 +129,15 @@ impl GwbridgeSpec {
         self.option(BRIDGE_NAME_OPTION).unwrap_or(GWBRIDGE)
     }
 
+    /// Whether Docker forwards packets between the network's containers. It parses the option as Go's
+    /// `strconv.ParseBool` does.
+    pub fn has_icc(&self) -> bool {
+        !matches!(
+            self.option(ICC_OPTION),
+            Some("0" | "f" | "F" | "false" | "False" | "FALSE")
+        )
+    }
+
     /// Whether Skep created the network.
     pub fn is_own(&self) -> bool {
         self.0.labels.iter().any(|labels| labels.contains_key(OWN_LABEL))

@@ -4,9 +4,16 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use ipnet::IpNet;
-use skep_ebpf_loader::Protocol;
+use skep_ebpf_loader::{GATEWAY_MAC, Protocol};
 
 use crate::core::ports::{Port, protocol_name, ranges};
+
+/// Matches the packets on `docker_gwbridge` that a container has sent to its gateway. The data plane gives only
+/// these this source.
+pub fn for_gateway() -> String {
+    let mac = GATEWAY_MAC.map(|byte| format!("{byte:02x}")).join(":");
+    format!("ether saddr {mac}")
+}
 
 /// Returns the commands that delete a table if it exists. `table` includes the family, as in `inet skep`. The
 /// commands first declare the table, because deleting a missing table is an error.

@@ -24,14 +24,15 @@ pub(crate) async fn has_chain(family: &str, table: &str, chain: &str) -> Result<
     is_accepted("check for Skep's table", &arguments, "").await
 }
 
-/// Returns the output of `nft OPTIONS list ARGUMENTS`.
+/// Returns all rules as JSON, without the elements of sets, of which a blocklist can have millions.
 ///
 /// # Errors
-/// When nft is missing, or the object does not exist.
-pub(crate) async fn list(options: &[&str], arguments: &[&str]) -> Result<String, ToolError> {
+/// When nft is missing or fails.
+pub(crate) async fn list_ruleset() -> Result<String, ToolError> {
     let operation = "list the host's rules";
     let mut nft = Command::new("nft");
-    nft.args(options).arg("list").args(arguments).kill_on_drop(true);
+    nft.args(["--json", "--terse", "list", "ruleset"])
+        .kill_on_drop(true);
     let output = TOOL_TIMEOUT
         .run("nft", operation, nft.output())
         .await?

@@ -16,7 +16,7 @@ use skep_model::{Address, Assignments, PublishMode, TaskAssignment, address_port
 
 use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{INPUT_ACCESS, PREROUTING_ACCESS};
-use crate::core::nft_syntax::{accept_rules, family, nft_set, sorted_set};
+use crate::core::nft_syntax::{accept_rules, family, for_gateway, nft_set, sorted_set};
 use crate::core::ports::{Port, ports_in_mode, protocol_name};
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
@@ -180,6 +180,10 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)], names:
     let nodes = tables.nodes.iter().map(|node| node.underlay);
     let nodes: Vec<IpAddr> = nodes.chain(tables.node_aliases.keys().copied()).collect();
     let nodes = accept_rules(&format!("{from_primary} "), "saddr", &nodes);
+    // A container's connection to its gateway has DNAT, but keeps its port.
+    let gateway = tables.gwbridge.as_ref().map_or_else(String::new, |bridge| {
+        format!("\t\t{} {} accept\n", names.input([bridge.ifindex]), for_gateway())
+    });
     // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets
     // its connection. The client then sends its own reset, which must reach the task to close the connection.
     format!(
@@ -195,7 +199,7 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)], names:
 \t\t{INPUT_ACCESS}
 \t\tiifname \"lo\" accept
 \t\tct status & dnat == 0 accept
-\t\tct direction reply accept
+{gateway}\t\tct direction reply accept
 {dedicated_rules}{dedicated}{other_rules}\t}}
 "
     )

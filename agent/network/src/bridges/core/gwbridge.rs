@@ -34,6 +34,11 @@ pub struct Bridges {
     /// The names of the containers that keep a filtered `docker_gwbridge` from being replaced.
     pub residents: Vec<String>,
     pub ports: PortOptions,
+    /// Whether the administrator's `docker_gwbridge` has `enable_icc=true`. Swarm's own has not.
+    pub has_icc: bool,
+    /// Whether the Engine forwards the connections of bridge networks to host ports, instead of leaving them to
+    /// docker-proxy. Engine 29 does (moby commit 1ad9599da7).
+    pub forwards_bridges: bool,
     /// The settings with which dockerd has last started.
     pub dockerd: Settings,
     /// Identifies that dockerd, so that a new agent does not apply a file that Docker has not read.

@@ -7,6 +7,7 @@
 
 use ipnet::IpNet;
 use skep_common::FileError;
+use skep_docker::core::engine_version;
 use skep_docker::engine::Engine;
 use skep_docker::engine::gwbridge::GwbridgeSpec;
 use skep_host::io::dockerd;
@@ -22,11 +23,17 @@ use crate::{Driver, NetworkError};
 /// When the Engine or the kernel refuses a change, or the driver's records cannot be saved.
 pub async fn ensure(engine: &Engine, driver: &Driver) -> Result<(), NetworkError> {
     let network = engine.gwbridge().await?;
-    if let Some(network) = &network {
-        driver
-            .update_bridges(|bridges| bridges.ports = network.ports)
-            .await?;
-    }
+    let info = engine.info().await?;
+    let foreign = network.as_ref().and_then(|network| network.spec.clone());
+    let original = (foreign.filter(|spec| !spec.is_own())).or(driver.replaced_gwbridge().await);
+    driver
+        .update_bridges(|bridges| {
+            bridges.ports = network.as_ref().map_or(bridges.ports, |network| network.ports);
+            bridges.has_icc = original.as_ref().is_some_and(GwbridgeSpec::has_icc);
+            bridges.forwards_bridges =
+                engine_version::parse(&info.description.engine_version) >= Some((29, 0, 0));
+        })
+        .await?;
     let (engine_id, spec) = match network {
         Some(network) => match network.spec.filter(|spec| !spec.is_open()) {
             Some(spec) => (Some(network.engine_id), spec),
@@ -34,7 +41,7 @@ pub async fn ensure(engine: &Engine, driver: &Driver) -> Result<(), NetworkError
         },
         None => (None, missing_spec(driver).await?),
     };
-    let open = spec.opened(engine.info().await?.uses_nftables);
+    let open = spec.opened(info.uses_nftables);
     if let Some(engine_id) = engine_id {
         if open == spec {
             return Ok(());

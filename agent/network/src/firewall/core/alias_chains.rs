@@ -4,13 +4,14 @@
 
 use std::net::Ipv4Addr;
 
-use skep_ebpf_loader::{GATEWAY_MAC, GwbridgeEntry, TRACKED_MARK};
+use skep_ebpf_loader::{GwbridgeEntry, TRACKED_MARK};
 
 use crate::bridges::core::gwbridge::first_alias;
 use crate::core::interface_names::InterfaceNames;
 use crate::core::netfilter::{
     DNAT_GATEWAY, INPUT_AFTER_NAT, OUTPUT_BEFORE_DNAT, POSTROUTING_LAST, PREROUTING_AFTER_DNAT, SNAT_INBOUND,
 };
+use crate::core::nft_syntax::for_gateway;
 use crate::links::core::interfaces::ENDPOINT_GROUP;
 
 fn alias_range(bridge: &GwbridgeEntry) -> String {
@@ -38,8 +39,7 @@ pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str, names: &Inter
     let range = alias_range(bridge);
     let from_aliases = from_aliases(bridge, names);
     let to_aliases = format!("{to_bridge} ip daddr {range}");
-    // The data plane gives this source only to the packets for a container's gateway.
-    let gateway_mac = GATEWAY_MAC.map(|byte| format!("{byte:02x}")).join(":");
+    let for_gateway = for_gateway();
     // The kernel routes no packet with an address in 127.0.0.0/8 through the bridge. So a client on the
     // loopback has the bridge's address while its packets are routed. The alternative, `route_localnet`, would
     // expose the loopback to the bridge whenever the firewall is flushed.
@@ -53,7 +53,7 @@ pub fn chains(bridge: &GwbridgeEntry, node: Ipv4Addr, ports: &str, names: &Inter
 \t\t{DNAT_GATEWAY}
 \t\t# A forged packet from the bridge must not reach a port on the loopback.
 \t\tip daddr 127.0.0.0/8 accept
-\t\t{from_aliases} ether saddr {gateway_mac} fib daddr type != local goto skep_gateway
+\t\t{from_aliases} {for_gateway} fib daddr type != local goto skep_gateway
 \t}}
 \tchain skep_to_aliases {{
 \t\t{SNAT_INBOUND}

@@ -30,6 +30,7 @@ use crate::core::netfilter::{
 use crate::core::nft_syntax::delete_table;
 use crate::core::ports::{group_by_cause, protocol_name};
 use crate::core::problems::{Affected, Problem};
+use crate::firewall::core::input_filter::InputFilters;
 use crate::firewall::core::iptables_rules::{self, MESH_COMMENT};
 use crate::firewall::core::ruleset::placeholder_range;
 use crate::links::core::interfaces::HOST_NAME;
@@ -41,7 +42,7 @@ const RETURN_TABLE: &str = "netdev skep_user";
 /// The subnet that Docker usually gives `docker_gwbridge`.
 const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16);
 
-/// The host's rules for the routing mesh, and whether they can be applied.
+/// The host's rules for published ports, and whether they can be applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DockerUser {
     /// Whether new IPv4 connections pass the firewall. See `detour.rs`.
@@ -52,6 +53,7 @@ pub struct DockerUser {
     pub is_bridge_filtered: bool,
     /// Whether the rules that the host had before its boot may still be missing (`io/boot.rs`).
     pub awaits_docker: bool,
+    pub input: InputFilters,
 }
 
 impl DockerUser {

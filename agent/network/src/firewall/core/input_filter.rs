@@ -1,65 +1,139 @@
-//! Reads the output of `nft list`, to find the host's own rules for incoming IPv6 packets.
+//! Finds the host's own rules for incoming packets, such as those of ufw and firewalld. In Swarm, they apply to
+//! the clients of docker-proxy. On such a host, Skep leaves the same clients to its own proxy (`host_ports/`).
 
-/// Returns the family, table and name of other programs' chains that filter incoming IPv6 packets. `listed`
-/// is the output of `nft list chains`.
-pub fn input_chains(listed: &str) -> Vec<[&str; 3]> {
-    let (mut family, mut table, mut chain) = ("", "", "");
-    let mut found = Vec::new();
-    for line in listed.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words[..] {
-            ["table", new_family, name, ..] => (family, table) = (new_family, name),
-            ["chain", name, ..] => chain = name,
-            ["type", "filter", "hook", "input", ..] => found.push([family, table, chain]),
-            _ => {}
-        }
-    }
-    found.retain(|[family, table, _]| matches!(*family, "ip6" | "inet") && !table.starts_with("skep"));
-    found
+use serde_json::Value;
+
+/// The address families whose incoming packets another program's rules may refuse.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct InputFilters {
+    pub ipv4: bool,
+    pub ipv6: bool,
 }
 
-/// Whether a chain has a rule or the policy `drop`. `listed` is the output of `nft list chain`.
-pub fn may_block(listed: &str) -> bool {
-    let lines = listed.lines().map(str::trim);
-    let mut body = lines.skip_while(|line| !line.starts_with("type filter hook "));
-    let accepts = body.next().is_some_and(|line| line.ends_with("policy accept;"));
-    !accepts || body.any(|line| !matches!(line, "" | "}"))
+const ALL: InputFilters = InputFilters {
+    ipv4: true,
+    ipv6: true,
+};
+
+/// Reads the output of `nft --json list ruleset`. Returns `None` for an unknown format.
+pub fn in_nftables(ruleset: &Value) -> Option<InputFilters> {
+    let objects = ruleset["nftables"].as_array()?;
+    let all = |kind| objects.iter().filter_map(move |object| object.get(kind));
+    let may_refuse = |chain: &&Value| {
+        let is_member = |rule: &&Value| {
+            (&rule["family"], &rule["table"], &rule["chain"])
+                == (&chain["family"], &chain["table"], &chain["name"])
+        };
+        let mut rules = all("rule").filter(is_member);
+        chain["policy"] == "drop" || rules.any(|rule| !accepts(rule))
+    };
+    let is_own = |chain: &&Value| {
+        chain["table"]
+            .as_str()
+            .is_some_and(|name| name.starts_with("skep"))
+    };
+    let chains = all("chain").filter(|chain| chain["hook"] == "input" && chain["type"] == "filter");
+    let chains = Vec::from_iter(chains.filter(|chain| !is_own(chain)).filter(may_refuse));
+    let covers = |family: &str| {
+        let mut families = chains.iter().map(|chain| &chain["family"]);
+        families.any(|other| other == family || other == "inet")
+    };
+    Some(InputFilters {
+        ipv4: covers("ip"),
+        ipv6: covers("ip6"),
+    })
+}
+
+fn accepts(rule: &Value) -> bool {
+    let verdict = rule["expr"].as_array().and_then(|statements| statements.last());
+    verdict.is_some_and(|verdict| verdict.get("accept").is_some())
+}
+
+/// The results of all searches. A filter counts until the agent ends, because a reload of the firewall removes
+/// its rules for a moment.
+#[derive(Debug, Default)]
+pub struct InputSearches {
+    found: InputFilters,
+    has_failed: bool,
+}
+
+impl InputSearches {
+    /// Whether a search could change [`Self::current`].
+    pub fn is_due(&self, has_new_rules: bool) -> bool {
+        self.found != ALL && (has_new_rules || self.has_failed)
+    }
+
+    /// Records a search. `None`: it has failed, so both families count as filtered until the next one.
+    pub fn record(&mut self, result: Option<InputFilters>) {
+        self.has_failed = result.is_none();
+        let InputFilters { ipv4, ipv6 } = result.unwrap_or_default();
+        self.found.ipv4 |= ipv4;
+        self.found.ipv6 |= ipv6;
+    }
+
+    pub fn current(&self) -> InputFilters {
+        if self.has_failed { ALL } else { self.found }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    fn table(name: &str, chain: &str, body: &str) -> String {
-        format!("table {name} {{\n\tchain {chain} {{\n\t\t{body}\n\t}}\n}}\n")
-    }
-
-    #[test]
-    fn finds_the_ipv6_input_filters_of_other_programs() {
-        let input = "type filter hook input priority filter + 10; policy accept;";
-        let listed = [
-            table("inet skep", "skep_loopback_restored", input),
-            table("ip filter", "INPUT", input),
-            table("ip6 filter", "INPUT", input),
-            table("ip6 filter", "FORWARD", &input.replace("input", "forward")),
-            table("ip6 nat", "INPUT", &input.replace("type filter", "type nat")),
-            table("inet firewalld", "filter_INPUT", input),
-        ];
-        assert_eq!(
-            input_chains(&listed.concat()),
-            [["ip6", "filter", "INPUT"], ["inet", "firewalld", "filter_INPUT"]]
-        );
-    }
-
-    #[test]
-    fn only_an_empty_chain_that_accepts_is_open() {
-        let blocks = |rest: &str| {
-            let body = format!("type filter hook input priority filter; {rest}");
-            may_block(&table("inet filter", "input", &body))
+    /// Reads a ruleset with one chain, given as `FAMILY TABLE TYPE HOOK POLICY VERDICT...`.
+    fn read(chain: &str) -> (bool, bool) {
+        let words = Vec::from_iter(chain.split(' '));
+        let [family, table, kind, hook, policy, verdicts @ ..] = words.as_slice() else {
+            panic!("{chain}")
         };
-        assert!(!blocks("policy accept;"));
-        assert!(blocks("policy drop;"));
-        assert!(blocks("policy accept;\n\t\ttcp dport 8080 drop"));
-        assert!(may_block(""), "unknown output must fail closed");
+        let rule = |name, verdict: &str| json!({"rule": {"family": family, "table": table, "chain": name, "expr": [{verdict: null}]}});
+        let chain = json!({"family": family, "table": table, "name": "in", "type": kind, "hook": hook, "policy": policy});
+        let mut objects = vec![json!({ "chain": chain }), rule("other", "drop")];
+        objects.extend(verdicts.iter().map(|verdict| rule("in", verdict)));
+        let found = in_nftables(&json!({ "nftables": objects })).unwrap();
+        (found.ipv4, found.ipv6)
+    }
+
+    #[test]
+    fn only_another_programs_input_chain_that_may_refuse_counts() {
+        assert_eq!(read("ip filter filter input drop"), (true, false));
+        assert_eq!(
+            read("ip6 filter filter input accept accept reject"),
+            (false, true)
+        );
+        assert_eq!(read("inet firewalld filter input accept jump"), (true, true));
+        for open in [
+            "inet filter filter input accept",
+            "ip filter filter input accept accept",
+            "inet skep filter input accept drop",
+            "ip filter filter forward drop",
+            "ip nat nat input accept snat",
+            "arp filter filter input drop",
+        ] {
+            assert_eq!(read(open), (false, false), "{open}");
+        }
+        assert_eq!(in_nftables(&json!({})), None);
+    }
+
+    #[test]
+    fn an_error_counts_as_a_filter_once_and_a_filter_for_good() {
+        let none = InputFilters::default();
+        let ipv4 = InputFilters { ipv4: true, ..none };
+        let mut searches = InputSearches::default();
+        for (result, expected) in [
+            (None, ALL),
+            (Some(none), none),
+            (Some(ipv4), ipv4),
+            (Some(none), ipv4),
+        ] {
+            assert!(searches.is_due(true));
+            searches.record(result);
+            assert_eq!(searches.current(), expected);
+            assert_eq!(searches.is_due(false), result.is_none());
+        }
+        searches.record(Some(ALL));
+        assert!(!searches.is_due(true));
     }
 }

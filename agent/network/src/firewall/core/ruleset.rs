@@ -23,6 +23,7 @@ use crate::core::nft_syntax::{nft_set, port_matches, port_set};
 use crate::core::ports::{Port, PortRecord, protocol_name, ranges};
 use crate::firewall::core::alias_chains::{self, from_aliases};
 use crate::firewall::core::mark_chains;
+use crate::host_ports::core::docker_settings::ForwardedClients;
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
 /// The name of Skep's nftables table, which is in the family `inet`.
@@ -38,8 +39,8 @@ pub struct FirewallInputs<'a> {
     pub dedicated: Vec<DedicatedPort>,
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a ConnectedEndpoint>,
-    /// False if Docker's settings leave the IPv4 clients of these ports to the proxy, or refuse them.
-    pub forwards_host_ports: bool,
+    /// The other IPv4 clients of these ports are left to the proxy, or refused.
+    pub forwarded_clients: ForwardedClients,
     pub gwbridge: Option<&'a GwbridgeEntry>,
     pub names: InterfaceNames,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
@@ -61,10 +62,25 @@ pub struct FirewallInputs<'a> {
 impl FirewallInputs<'_> {
     /// The endpoints to which the firewall forwards the clients of their host ports.
     pub fn forwarded(&self) -> &[&ConnectedEndpoint] {
-        if self.forwards_host_ports {
-            &self.locals
-        } else {
-            &[]
+        match self.forwarded_clients {
+            ForwardedClients::None => &[],
+            _ => &self.locals,
+        }
+    }
+
+    /// Returns the rules that send the `clients` which match `source` to `chain`, if they are forwarded.
+    fn client_rules(&self, clients: ForwardedClients, source: &str, chain: &str) -> String {
+        match self.client_condition(clients).as_str() {
+            "" => format!("\t\t{source} goto {chain}\n"),
+            condition => format!("\t\t{source} {condition} goto {chain}\n\t\t{source} accept\n"),
+        }
+    }
+
+    /// Matches those of `clients` that are forwarded; empty if all are.
+    fn client_condition(&self, clients: ForwardedClients) -> String {
+        match self.forwarded_clients >= clients {
+            true => String::new(),
+            false => is_confined(),
         }
     }
 }
@@ -142,7 +158,8 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let not_switching = names.other_input(&inputs.switching_bridges);
     let is_forged = format!("meta iifkind \"bridge\" {not_switching} fib saddr . iif oif missing");
     let gwbridge = inputs.gwbridge.map_or_else(String::new, |bridge| {
-        let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
+        let clients = inputs.client_condition(ForwardedClients::All);
+        let ports = mesh_rules(inputs, "") + &port_rules(inputs, &clients, |local| alias_of(inputs, local));
         alias_chains::chains(bridge, inputs.node_address, &ports, names)
     });
     let bridge_clients = inputs.gwbridge.map_or_else(String::new, |bridge| {
@@ -159,7 +176,10 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
         let rules = containers.iter().map(|source| format!("\t\t{source} {rule}\n"));
         rules.collect()
     };
-    let container_clients = from_containers("goto skep_host_ports");
+    let overlay_rules =
+        |source: &String| inputs.client_rules(ForwardedClients::All, source, "skep_host_ports");
+    let container_clients = String::from_iter(containers.iter().map(overlay_rules))
+        + &inputs.client_rules(ForwardedClients::Bridges, &from_bridges, "skep_host_ports_direct");
     let masquerade = from_containers(&format!(
         "oifgroup != {ENDPOINT_GROUP} oifname != \"{HOST_NAME}\" masquerade"
     ));
@@ -199,8 +219,7 @@ table inet {TABLE} {{
 {connected_udp}{gwbridge}\tchain skep_prerouting {{
 \t\t{DNAT_PORTS}
 \t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
-{to_mesh}{container_clients}\t\t{from_bridges} goto skep_host_ports_direct
-\t\tgoto skep_host_ports
+{to_mesh}{container_clients}\t\tgoto skep_host_ports
 \t}}
 \tchain skep_output {{
 \t\t{OUTPUT_DNAT_PORTS}
@@ -431,7 +450,7 @@ impl<'a> FirewallInputs<'a> {
             ports,
             dedicated: Vec::new(),
             locals: Vec::new(),
-            forwards_host_ports: true,
+            forwarded_clients: ForwardedClients::All,
             gwbridge: None,
             names: InterfaceNames::default(),
             open_bridges: BTreeSet::new(),

@@ -23,6 +23,7 @@ use crate::dns::core::rate_limit;
 use crate::dns::core::redirect::{Redirect, dns_redirect_script};
 use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
 use crate::firewall::core::{confined_host_ports, docker_user};
+use crate::host_ports::core::docker_settings::ForwardedClients;
 use crate::host_ports::core::ipv6::{self as host_ports_ipv6, Ipv6Forward};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
@@ -136,7 +137,7 @@ fn host_script(interface: &str) -> String {
         ports: &BTreeSet::from(ports),
         dedicated: vec![dedicated],
         locals: vec![&container],
-        forwards_host_ports: true,
+        forwarded_clients: ForwardedClients::All,
         gwbridge: Some(&gwbridge),
         open_bridges: BTreeSet::from([LOOPBACK_INDEX]),
         switching_bridges: BTreeSet::from([LOOPBACK_INDEX]),

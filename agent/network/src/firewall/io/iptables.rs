@@ -25,8 +25,8 @@ use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
 use crate::io::tool_timeout::TOOL_TIMEOUT;
 
-const IPV4: &str = "iptables";
-const IPV6: &str = "ip6tables";
+pub(super) const IPV4: &str = "iptables";
+pub(super) const IPV6: &str = "ip6tables";
 
 /// Keeps Skep's accept rules at their position in FORWARD, and removes them if they are not needed.
 /// If INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too.
@@ -215,12 +215,12 @@ pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
     Ok(())
 }
 
-/// Whether the IPv6 chain INPUT may block packets.
+/// Whether the chain INPUT of `tool` may block packets.
 ///
 /// # Errors
-/// When ip6tables cannot be run.
-pub(crate) async fn may_block_ipv6_input() -> Result<bool, ToolError> {
-    let listed = list(IPV6, Chain::Input).await?;
+/// When `tool` cannot be run.
+pub(super) async fn may_block_input(tool: &'static str) -> Result<bool, ToolError> {
+    let listed = list(tool, Chain::Input).await?;
     Ok(listed.is_some_and(|rules| may_block(&rules)))
 }
 

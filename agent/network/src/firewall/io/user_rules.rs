@@ -1,4 +1,4 @@
-//! Follows the host's own rules for the routing mesh. `watcher.rs` decides when they are read again.
+//! Follows the host's own rules for published ports. `watcher.rs` decides when they are read again.
 
 use skep_common::FileError;
 use skep_common::blocking::blocking;
@@ -8,8 +8,9 @@ use tokio::time::Instant;
 
 use crate::firewall::core::detour::{Detour, Search};
 use crate::firewall::core::docker_user::DockerUser;
+use crate::firewall::core::input_filter::InputSearches;
 use crate::firewall::io::boot::Markers;
-use crate::firewall::io::{foreign_rules, iptables};
+use crate::firewall::io::{foreign_rules, input_filter, iptables};
 use crate::io::tool_error::ToolError;
 
 pub struct UserRules {
@@ -18,6 +19,7 @@ pub struct UserRules {
     /// Once true, this stays true, so that no port opens while a reload of the firewall removes the rules.
     has_ipv6_rules: bool,
     is_bridge_filtered: bool,
+    input: InputSearches,
     /// See [`DockerUser::awaits_docker`].
     pub awaits_docker: bool,
     markers: Markers,
@@ -35,13 +37,14 @@ impl UserRules {
             detour: Detour::default(),
             has_ipv6_rules: false,
             is_bridge_filtered: false,
+            input: InputSearches::default(),
             awaits_docker: setting != MeshFirewall::Off && markers.must_wait(),
             markers,
             recorded: None,
             started_at: Instant::now(),
         };
         if let Err(error) = rules.refresh(true).await {
-            tracing::warn!(error = %chain(&error), "cannot list the IPv6 chain DOCKER-USER");
+            tracing::warn!(error = %chain(&error), "cannot list the host's firewall rules");
         }
         rules
     }
@@ -52,12 +55,23 @@ impl UserRules {
             has_ipv6_rules: self.has_ipv6_rules,
             is_bridge_filtered: self.is_bridge_filtered,
             awaits_docker: self.awaits_docker,
+            input: self.input.current(),
         }
     }
 
-    /// Reads the rules again. `has_new_rules` is whether another program may have added one. An error affects
-    /// only IPv6.
+    /// Reads the rules again. `has_new_rules` is whether another program may have added one.
     pub async fn refresh(&mut self, has_new_rules: bool) -> Result<(), ToolError> {
+        let mesh = self.refresh_mesh(has_new_rules).await;
+        if self.input.is_due(has_new_rules) {
+            let found = input_filter::search().await;
+            self.input.record(found.as_ref().ok().copied());
+            found?;
+        }
+        mesh
+    }
+
+    /// An error affects only IPv6.
+    async fn refresh_mesh(&mut self, has_new_rules: bool) -> Result<(), ToolError> {
         if self.setting == MeshFirewall::Off {
             return Ok(());
         }

@@ -25,7 +25,33 @@ pub enum Access {
     Unfilterable,
 }
 
-pub fn ipv4_access(bridges: &Bridges) -> Access {
+/// The IPv4 clients of host ports that the firewall forwards. Each value includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ForwardedClients {
+    None,
+    /// Other hosts, the node's processes, and confined containers, which count as outside clients.
+    Outside,
+    /// Containers on Docker's bridge networks.
+    Bridges,
+    /// Containers on overlay networks.
+    All,
+}
+
+/// In Swarm, a node's containers reach its host ports through docker-proxy, so `INPUT` decides. Without that
+/// proxy, Docker forwards them, and `enable_icc=false` on `docker_gwbridge` refuses those on overlay networks.
+pub fn forwarded_clients(bridges: &Bridges, filters_input: bool) -> ForwardedClients {
+    let dockerd = &bridges.dockerd;
+    let needs_proxy = filters_input || dockerd.leaves_forwarding;
+    match ipv4_access(bridges) {
+        Access::Forwarded if dockerd.lacks_proxy && !bridges.has_icc => ForwardedClients::Bridges,
+        Access::Forwarded if dockerd.lacks_proxy || !needs_proxy => ForwardedClients::All,
+        Access::Forwarded if bridges.forwards_bridges => ForwardedClients::Bridges,
+        Access::Forwarded => ForwardedClients::Outside,
+        _ => ForwardedClients::None,
+    }
+}
+
+fn ipv4_access(bridges: &Bridges) -> Access {
     access(
         bridges,
         bridges.ports.lacks_nat_v4,
@@ -84,11 +110,15 @@ impl Restrictions<'_> {
     /// Returns the nft chain that rejects the clients of closed host ports; empty if no port is closed. The
     /// proxy's sockets stay bound, because the settings can change while a container runs.
     pub fn chain(&self, records: &[PortRecord]) -> String {
+        const NOT_LOCAL: &str = "iifname != \"lo\" ";
         let rule = |record: &PortRecord| {
             let clients = match self.access(record) {
+                Access::Forwarded if record.host_ip.is_ipv4() && self.bridges.dockerd.lacks_proxy => {
+                    NOT_LOCAL
+                }
                 Access::Forwarded | Access::Proxied => return None,
                 Access::Closed => "",
-                Access::Unfilterable => "iifname != \"lo\" ",
+                Access::Unfilterable => NOT_LOCAL,
             };
             let destination = match record.host_ip {
                 address if !address.is_unspecified() => format!("{} daddr {address}", family(address)),
@@ -148,6 +178,22 @@ mod tests {
     use skep_host::core::dockerd::{CommandLine, Settings};
 
     use super::*;
+
+    /// The oracle compares the other cases with Swarm, but has no Engine 29.
+    #[test]
+    fn engine_29_forwards_bridge_networks_past_input() {
+        for (forwards_bridges, expected) in [
+            (false, ForwardedClients::Outside),
+            (true, ForwardedClients::Bridges),
+        ] {
+            let bridges = Bridges {
+                forwards_bridges,
+                ..Bridges::default()
+            };
+            assert_eq!(forwarded_clients(&bridges, true), expected);
+            assert_eq!(forwarded_clients(&bridges, false), ForwardedClients::All);
+        }
+    }
 
     #[test]
     fn a_damaged_file_closes_host_ports_only_while_no_settings_are_known() {

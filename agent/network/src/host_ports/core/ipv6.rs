@@ -1,6 +1,6 @@
 //! Chooses the host ports whose IPv6 clients the firewall forwards, so that the container sees their address.
 //! The container must have an IPv6 route to the outside, and listen for IPv6. The host must not filter IPv6
-//! input (`firewall/io/input_filter.rs`). In all other cases, `io/proxy.rs` connects the clients to the
+//! input (`firewall/core/input_filter.rs`). In all other cases, `io/proxy.rs` connects the clients to the
 //! container's IPv4 address, as docker-proxy does.
 
 use std::collections::BTreeSet;

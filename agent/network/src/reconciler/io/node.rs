@@ -13,7 +13,6 @@ use crate::datapath::io::maps::DataPlane;
 use crate::dns::io::resolvers::Resolvers;
 use crate::dns::io::zone_server::ZoneServer;
 use crate::firewall::io::conntrack::Conntrack;
-use crate::firewall::io::input_filter::InputFilter;
 use crate::host_ports::io::ipv6_servers::Ipv6Servers;
 use crate::io::nft_table::NftTable;
 use crate::links::io::node_interfaces::NodeInterfaces;
@@ -55,7 +54,6 @@ pub struct Features {
     pub egress_ipv6: EgressIpv6,
     pub gwbridge_outage: Outage,
     pub ipv6_servers: Ipv6Servers,
-    pub input_filter: InputFilter,
     pub ban_maps: BanMaps,
     pub ban_table: BanTable,
     pub resolvers: Resolvers,

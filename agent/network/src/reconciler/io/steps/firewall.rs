@@ -9,7 +9,7 @@ use crate::core::ports::published_ports;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
 use crate::firewall::core::{confined_host_ports, docker_user, nft_events, stale_flows};
 use crate::firewall::io::nftables;
-use crate::host_ports::core::docker_settings::{Access, Restrictions, ipv4_access};
+use crate::host_ports::core::docker_settings::{Access, Restrictions, forwarded_clients};
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
 use crate::peers::core::peer_addresses;
@@ -40,7 +40,7 @@ impl NetworkReconciler {
             .extend(user_rules.problem(&restrictions.bridges.residents));
         let mut ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
         ipv6_forwards.retain(|forward| restrictions.access(&forward.record) == Access::Forwarded);
-        ipv6_forwards.retain(|_| self.features.input_filter.is_absent());
+        ipv6_forwards.retain(|_| !user_rules.input.ipv6);
         let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
         let links = values.snapshot.read(run).links.iter();
         let names = InterfaceNames(links.map(|link| (link.index, link.name.clone())).collect());
@@ -48,7 +48,7 @@ impl NetworkReconciler {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
             locals: locals.values().collect(),
-            forwards_host_ports: ipv4_access(restrictions.bridges) == Access::Forwarded,
+            forwarded_clients: forwarded_clients(restrictions.bridges, user_rules.input.ipv4),
             gwbridge: tables.gwbridge.as_ref(),
             open_bridges: values.open_bridges.read(run).clone(),
             switching_bridges: values.switching_bridges.read(run).clone(),
