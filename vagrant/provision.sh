@@ -7,5 +7,5 @@ if ! command -v dockerd >/dev/null; then
 	# Debian's kernel has AppArmor on, and Docker starts no container without its parser.
 	apt-get install --quiet --yes --no-install-recommends docker.io apparmor
 fi
-# Development builds share one version, and another branch may have a lower one.
+# Uncommitted changes do not raise the version, and another branch may have a lower one.
 apt-get install --quiet --yes --no-install-recommends --reinstall --allow-downgrades "$1"
