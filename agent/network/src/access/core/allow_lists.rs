@@ -180,9 +180,11 @@ pub fn base_chain(tables: &Tables, port_rules: &[(AddressScope, String)], names:
     let nodes = tables.nodes.iter().map(|node| node.underlay);
     let nodes: Vec<IpAddr> = nodes.chain(tables.node_aliases.keys().copied()).collect();
     let nodes = accept_rules(&format!("{from_primary} "), "saddr", &nodes);
-    // A container's connection to its gateway has DNAT, but keeps its port.
+    // A container's connection to its gateway has DNAT, but keeps its port. The rule names no bridge, because a
+    // saved ruleset must load before the bridge exists.
     let gateway = tables.gwbridge.as_ref().map_or_else(String::new, |bridge| {
-        format!("\t\t{} {} accept\n", names.input([bridge.ifindex]), for_gateway())
+        let (address, for_gateway) = (bridge.address.addr(), for_gateway());
+        format!("\t\tmeta iifkind \"bridge\" {not_uplink} ip daddr {address} {for_gateway} accept\n")
     });
     // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets
     // its connection. The client then sends its own reset, which must reach the task to close the connection.
