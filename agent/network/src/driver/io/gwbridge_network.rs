@@ -8,8 +8,8 @@
 use ipnet::IpNet;
 use skep_common::FileError;
 use skep_docker::core::engine_version;
-use skep_docker::engine::Engine;
 use skep_docker::engine::gwbridge::GwbridgeSpec;
+use skep_docker::engine::{Engine, EngineInfo};
 use skep_host::io::dockerd;
 use skep_model::GWBRIDGE;
 
@@ -21,9 +21,8 @@ use crate::{Driver, NetworkError};
 ///
 /// # Errors
 /// When the Engine or the kernel refuses a change, or the driver's records cannot be saved.
-pub async fn ensure(engine: &Engine, driver: &Driver) -> Result<(), NetworkError> {
+pub async fn ensure(engine: &Engine, info: &EngineInfo, driver: &Driver) -> Result<(), NetworkError> {
     let network = engine.gwbridge().await?;
-    let info = engine.info().await?;
     let foreign = network.as_ref().and_then(|network| network.spec.clone());
     let original = (foreign.filter(|spec| !spec.is_own())).or(driver.replaced_gwbridge().await);
     driver

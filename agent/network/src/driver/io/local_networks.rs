@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use skep_common::chain;
 use skep_docker::engine::networks::LocalNetworkError;
-use skep_docker::engine::{DRIVER, Engine, EngineError};
+use skep_docker::engine::{DRIVER, Engine, EngineError, EngineInfo};
+use skep_host::io::dockerd;
 use skep_model::{Assignments, NetworkAssignment, NetworkId};
 use tokio::sync::{Mutex, watch};
 
@@ -25,6 +26,9 @@ pub struct LocalNetworks {
     lock: Mutex<()>,
     /// Set when the node leaves its swarm. It prevents the creation of new networks.
     is_leaving: AtomicBool,
+    /// The last response to `/info`, with the id of its dockerd. dockerd starts programs for each such request,
+    /// which would delay the start of every task.
+    engine_info: Mutex<Option<((u32, u64), EngineInfo)>>,
 }
 
 impl LocalNetworks {
@@ -35,6 +39,7 @@ impl LocalNetworks {
             desired,
             lock: Mutex::default(),
             is_leaving: AtomicBool::new(false),
+            engine_info: Mutex::default(),
         }
     }
 
@@ -67,7 +72,7 @@ impl LocalNetworks {
         // network's subnet. A failure is only logged: containers can run without the bridge, and the network
         // reconciler reports that it is missing.
         if !network.internal
-            && let Err(error) = gwbridge_network::ensure(&self.engine, &self.driver).await
+            && let Err(error) = self.ensure_gwbridge().await
         {
             tracing::warn!(error = %chain(&error), "cannot create docker_gwbridge");
         }
@@ -86,7 +91,18 @@ impl LocalNetworks {
         if self.is_leaving.load(Ordering::Acquire) || !is_needed {
             return Ok(());
         }
-        gwbridge_network::ensure(&self.engine, &self.driver).await
+        self.ensure_gwbridge().await
+    }
+
+    async fn ensure_gwbridge(&self) -> Result<(), NetworkError> {
+        let dockerd = dockerd::Process::find().map(|process| process.id);
+        let mut cached = self.engine_info.lock().await;
+        let info = match cached.take() {
+            Some((id, info)) if Some(id) == dockerd => info,
+            _ => self.engine.info().await?,
+        };
+        *cached = dockerd.map(|id| (id, info.clone()));
+        gwbridge_network::ensure(&self.engine, &info, &self.driver).await
     }
 
     async fn find_or_create_local_network(
