@@ -44,6 +44,7 @@ struct Hosts(Cluster);
 pub fn run() -> Result<()> {
     let hosts = Hosts::build()?;
     hosts.default_firewalls().context("default firewalls")?;
+    hosts.own_containers().context("the nodes' own containers")?;
     hosts.setting_on().context("the setting on")?;
     hosts.own_rules().context("own rules")?;
     hosts.erased_marks().context("erased marks")?;
@@ -136,6 +137,39 @@ impl Hosts {
             ensure!(!has_detour(node)?, "{}", on(node, "nft list ruleset")?);
         }
         Ok(())
+    }
+
+    /// The proxy serves a node's own containers, so ufw decides. firewalld trusts Docker's bridges. An allow list
+    /// admits the containers, and port 53 is served on an address that is newer than the task.
+    fn own_containers(&self) -> Result<()> {
+        const NEW_ADDRESS: &str = "198.51.100.1";
+        let options = "--replicas 2 --constraint node.hostname!=node3 --network own \
+            -p mode=host,published=53,target=80,protocol=udp --label skep.ingress.allow=192.0.2.0/24";
+        self.0
+            .node(1)
+            .docker_ok(&words("network create -d overlay own"))?;
+        let tasks = swarm::create(&self.0, "own", &Vec::from_iter(options.split_whitespace()), "2/2")?;
+        for task in tasks {
+            let node = self.0.node(task.node);
+            on(node, &format!("ip address add {NEW_ADDRESS}/32 dev lo"))?;
+            let ask = |address: &str| {
+                let script = format!("skep-testbox udp {address}:53 --timeout-ms 1000");
+                responses(&node.docker(&["exec", &task.id, "sh", "-c", &script])?, 1, None)
+            };
+            let gateway = "$(ip route | awk '/^default/ { print $3 }')";
+            let addresses = [&node.address().to_string(), gateway, NEW_ADDRESS];
+            if task.node == 1 {
+                for address in addresses {
+                    ensure!(ask(address).is_err(), "ufw does not close {address}");
+                }
+                on(node, "ufw allow 53/udp")?;
+            }
+            for address in addresses {
+                eventually(address, || ask(address))?;
+            }
+            on(node, &format!("ip address del {NEW_ADDRESS}/32 dev lo"))?;
+        }
+        self.0.node(1).docker_ok(&words("service rm own")).map(drop)
     }
 
     fn setting_on(&self) -> Result<()> {

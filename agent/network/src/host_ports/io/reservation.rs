@@ -32,8 +32,8 @@ pub struct PortError {
     reason: String,
 }
 
-/// The proxies whose sockets hold one host port. Dropping the reservation releases the port.
-type Reservation = Vec<AbortOnDropHandle<()>>;
+/// The proxies whose sockets hold one host port, by their address. Dropping the reservation releases the port.
+type Reservation = BTreeMap<IpAddr, AbortOnDropHandle<()>>;
 
 #[derive(Debug)]
 pub struct HostPorts {
@@ -145,8 +145,8 @@ impl HostPorts {
         self.reserved.retain(|record, _| used.contains(record));
     }
 
-    /// Binds the ports of containers that outlived the previous agent. Returns a message for each port that
-    /// cannot be bound.
+    /// Binds the ports of containers that outlived the previous agent, and port 53 on the host's new addresses.
+    /// Returns a message for each port that cannot be bound.
     pub fn restore(
         &mut self,
         used: impl Iterator<Item = (Ipv4Addr, PortRecord)>,
@@ -154,31 +154,46 @@ impl HostPorts {
     ) -> Vec<String> {
         let mut conflicts = Vec::new();
         for (container, record) in used {
-            if self.reserved.contains_key(&record) {
-                continue;
-            }
-            match self.bind(&record, container, snapshot) {
-                Ok(reservation) => {
-                    self.reserved.insert(record, reservation);
+            let mut previous = self.reserved.remove(&record).unwrap_or_default();
+            let (mut reservation, mut failure) = (Reservation::new(), None);
+            for address in addresses(&record, snapshot) {
+                match previous
+                    .remove(&address)
+                    .map_or_else(|| self.serve(&record, container, address), Ok)
+                {
+                    Ok(proxy) => reservation.extend([(address, proxy)]),
+                    Err(error) => failure = Some(error),
                 }
-                Err(error) => conflicts.push(format!(
+            }
+            if !reservation.is_empty() {
+                self.reserved.insert(record, reservation);
+            }
+            conflicts.extend(failure.map(|error| {
+                format!(
                     "the container at {container} publishes port {}, but cannot reserve it: {}",
                     record.port(),
                     describe_bind_error(&record, &error, &mut self.owners)
-                )),
-            }
+                )
+            }));
         }
         conflicts
     }
 
     fn bind(&self, record: &PortRecord, container: Ipv4Addr, snapshot: &Snapshot) -> io::Result<Reservation> {
-        let port = record.port();
-        let serve = |address| {
-            let socket = bind(address, port)?;
-            self.proxy
-                .spawn(socket, port.protocol, container, record.container_port)
-        };
+        let serve = |address| Ok((address, self.serve(record, container, address)?));
         addresses(record, snapshot).into_iter().map(serve).collect()
+    }
+
+    fn serve(
+        &self,
+        record: &PortRecord,
+        container: Ipv4Addr,
+        address: IpAddr,
+    ) -> io::Result<AbortOnDropHandle<()>> {
+        let port = record.port();
+        let socket = bind(address, port)?;
+        self.proxy
+            .spawn(socket, port.protocol, container, record.container_port)
     }
 }
 
