@@ -155,7 +155,7 @@ pub fn missing_aliases(
     Some(Problem::warning(
         FindingId::NetworkProblem,
         format!(
-            "{GWBRIDGE} {cause}: firewall rules that name it or its subnet miss some containers, these do not reach this host at their gateway, and IPv6 clients do not reach their ports"
+            "{GWBRIDGE} {cause}: firewall rules that name it or its subnet miss some containers, these do not reach this host at their gateway, and the proxy of host ports does not reach them"
         ),
         Advice::new(
             "remove the network docker_gwbridge if it exists, and create it",
