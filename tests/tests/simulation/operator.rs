@@ -78,7 +78,21 @@ pub async fn upgrade(world: &World) {
                 .call_any_manager("POST /skep/upgrade/finish", &Value::Null)
                 .await,
         );
+        remove_outdated_orphans(world).await;
         sleep(RETRY_DELAY).await;
+    }
+}
+
+/// A join whose response is lost leaves a node that no host has, as in Swarm. `skep upgrade finish` names it.
+async fn remove_outdated_orphans(world: &World) {
+    let Some(members): Option<Vec<NodeId>> = world.hosts.iter().map(|host| host.node_id()).collect() else {
+        return;
+    };
+    for node in checks::newest_state().nodes.values() {
+        if node.max_level < TEST_ONLY && !members.contains(&node.id) {
+            tracing::info!(node_id = %node.id, "OPERATOR removes a node that no host has");
+            remove(world, &node.id).await;
+        }
     }
 }
 
