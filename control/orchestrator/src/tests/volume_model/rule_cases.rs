@@ -74,6 +74,27 @@ fn renaming_and_relabelling_keep_the_data() {
 }
 
 #[test]
+fn a_new_slot_does_not_wait_for_a_shared_volume_where_its_sibling_has_the_host_port() {
+    let with_port = Shape {
+        has_host_port: true,
+        ..Shape::new(Replicas(1), "s{{.Task.Slot}}")
+    };
+    let other = Shape {
+        host: Some(0),
+        ..Shape::new(Replicas(2), "s{{.Task.Slot}}")
+    };
+    let history = [
+        Service(Create(1, other)),
+        Scale(0, 2),
+        Service(Relabel(0, OPT_OUT)),
+        Service(Relabel(0, None)),
+    ];
+    for length in [2, 4] {
+        assert_eq!(running_after(false, with_port, &history[..length]), [3, 1, 0, 0]);
+    }
+}
+
+#[test]
 fn replicas_leave_a_node_that_is_drained_or_dead() {
     for event in [Service(Drain(0)), PowerOff(0)] {
         assert_eq!(running_after(false, THREE, &[event]), [0, 1, 1, 1]);

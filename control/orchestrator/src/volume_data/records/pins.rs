@@ -204,6 +204,10 @@ pub fn conflict(state: &ClusterState, task: &Task, record: &VolumeRecord) -> Opt
         return Some(Conflict::Constraints);
     }
     host_ports(&task.ports).next()?;
+    // The tasks of a job free the port when they end.
+    if task.job_iteration.is_none() && has_sibling_on(state, task, &record.node_id) {
+        return Some(Conflict::HostPort);
+    }
     let users = record
         .users
         .iter()
