@@ -180,7 +180,9 @@ impl Checks {
         for id in status.voters.union(&status.learners) {
             self.listed_at.entry(*id).or_insert(status.membership_log_id.1);
         }
-        for id in status.voters.difference(&self.voters.1) {
+        // The swarm's first manager was never a learner.
+        let is_first = self.voters.1.is_empty() && status.voters.len() == 1;
+        for id in status.voters.difference(&self.voters.1).filter(|_| !is_first) {
             let has = self.reached.get(id).map_or(0, |reached| reached.last);
             assert!(
                 has >= self.listed_at[id],
