@@ -34,7 +34,7 @@ pub fn check(version: &str) -> Result<(), Unsupported> {
     }
 }
 
-/// Returns `None` for another format than that of [`check`].
+/// Parses a version such as `20.10.24+dfsg1`. Returns `None` unless it begins with three numbers.
 pub fn parse(version: &str) -> Option<Release> {
     let mut numbers = version.split(|c: char| !c.is_ascii_digit());
     let mut next = || numbers.next()?.parse().ok();

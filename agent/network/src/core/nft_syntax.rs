@@ -8,8 +8,8 @@ use skep_ebpf_loader::{GATEWAY_MAC, Protocol};
 
 use crate::core::ports::{Port, protocol_name, ranges};
 
-/// Matches the packets on `docker_gwbridge` that a container has sent to its gateway. The data plane gives only
-/// these this source.
+/// Matches the packets on `docker_gwbridge` that a container has sent to its gateway. The data plane sets this
+/// source MAC address on no other packet.
 pub fn for_gateway() -> String {
     let mac = GATEWAY_MAC.map(|byte| format!("{byte:02x}")).join(":");
     format!("ether saddr {mac}")

@@ -34,7 +34,7 @@ pub struct Bridges {
     /// The names of the containers that keep a filtered `docker_gwbridge` from being replaced.
     pub residents: Vec<String>,
     pub ports: PortOptions,
-    /// Whether the administrator's `docker_gwbridge` has `enable_icc=true`. Swarm's own has not.
+    /// Whether the administrator's `docker_gwbridge` has `enable_icc=true`. Swarm's own network has `false`.
     pub has_icc: bool,
     /// Whether the Engine forwards the connections of bridge networks to host ports, instead of leaving them to
     /// docker-proxy. Engine 29 does (moby commit 1ad9599da7).

@@ -63,7 +63,7 @@ impl InputSearches {
         self.found != ALL && (has_new_rules || self.has_failed)
     }
 
-    /// Records a search. `None`: it has failed, so both families count as filtered until the next one.
+    /// Records a search. `None` means that it has failed. Both families then count as filtered until the next one.
     pub fn record(&mut self, result: Option<InputFilters>) {
         self.has_failed = result.is_none();
         let InputFilters { ipv4, ipv6 } = result.unwrap_or_default();

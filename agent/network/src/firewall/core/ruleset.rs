@@ -39,7 +39,7 @@ pub struct FirewallInputs<'a> {
     pub dedicated: Vec<DedicatedPort>,
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a ConnectedEndpoint>,
-    /// The other IPv4 clients of these ports are left to the proxy, or refused.
+    /// The IPv4 clients of these ports that the firewall forwards. The others use the proxy, or are refused.
     pub forwarded_clients: ForwardedClients,
     pub gwbridge: Option<&'a GwbridgeEntry>,
     pub names: InterfaceNames,

@@ -1,7 +1,7 @@
 //! Proxies the clients of a container's host ports that the firewall does not forward, as docker-proxy does in
 //! Swarm. These are most IPv6 clients (see `core/ipv6.rs`), and the clients that an administrator's `REDIRECT`
-//! rule sends to the port. If the host filters input, they include its own containers. With `"iptables": false`,
-//! they are all clients (`core/docker_settings.rs`).
+//! rule sends to the port. If the host filters input, the proxy also serves the node's own containers. With
+//! `"iptables": false`, it serves all clients (`core/docker_settings.rs`).
 //! The data plane and the firewall enforce allow lists before a packet gets here.
 
 use std::collections::{BTreeMap, HashMap};
