@@ -142,6 +142,7 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
 
 /// Repeats the checks of traffic between nodes with direct paths on.
 fn with_direct_paths(fixture: &Fixture) -> Result<()> {
+    fixture.on_nodes(fixture.topology.before_direct_paths)?;
     fixture.cluster.node(1).skep(&words("net direct on"))?;
     let get = format!("skep-testbox get http://plain/ {BATCH}");
     eventually("a verdict on the direct path", || {

@@ -26,6 +26,8 @@ pub struct Topology {
     pub is_encrypted: bool,
     /// Whether the nodes can send each other packets without VXLAN.
     pub is_one_segment: bool,
+    /// A script that each node runs before direct paths are turned on.
+    pub before_direct_paths: &'static str,
     pub agent_options: &'static [&'static str],
     /// Checks that only this topology needs.
     pub extra: fn(&Fixture) -> Result<()>,

@@ -19,6 +19,7 @@ const BASE: Topology = Topology {
     paths: &[LAN],
     is_encrypted: false,
     is_one_segment: true,
+    before_direct_paths: "true",
     agent_options: &[],
     extra: |_| Ok(()),
 };
@@ -178,6 +179,10 @@ fn connect_bridges(fixture: &Fixture) -> Result<()> {
 /// address itself.
 pub const MACVLAN: Topology = Topology {
     connect: connect_macvlans,
+    // The bridge also answers ARP requests for the macvlan's address (ARP flux). If its answer is the first,
+    // the direct path stays closed.
+    before_direct_paths: "peer=$((3 - N))
+        ip neighbour replace 192.168.50.$peer lladdr 52:54:00:01:00:0$peer dev shim0",
     ..BRIDGE
 };
 
