@@ -25,7 +25,10 @@ impl Model {
         self.settle();
         let disk = std::mem::take(&mut self.hosts[host].disk);
         self.run_unmounted(host);
-        self.hosts[host].disk.extend(disk);
+        let host = &mut self.hosts[host];
+        // Unpinned tasks do not wait for the disk. When it returns, it hides what they have written since.
+        host.was_rolled_back |= disk.keys().any(|name| host.data(name).is_some());
+        host.disk.extend(disk);
     }
 
     pub fn start_without_data(&mut self, host: usize) {
@@ -120,6 +123,24 @@ fn a_task_waits_for_a_disk_that_is_not_mounted_and_starts_when_it_returns() {
         }
         assert_ne!(after(false, false, &history).play(&[]), [""; 0]);
     }
+}
+
+#[test]
+fn a_disk_that_returns_late_stops_no_unpinned_task() {
+    let late_disk = [Scale(0, 2), StartWithoutDisk(1)];
+    let model = after(true, false, &late_disk);
+    assert_eq!((model.waiting().len(), model.hosts[1].running.len()), (0, 1));
+
+    // No task asks for the data when the disk returns.
+    let mut model = after(true, false, &[]);
+    for event in late_disk
+        .iter()
+        .chain(&[Remove(0), Settle, Deploy(0), Scale(0, 2), Settle])
+    {
+        model.handle(event);
+    }
+    assert_eq!((model.waiting().len(), model.hosts[1].running.len()), (0, 1));
+    assert_eq!(model.play(&[]), [""; 0]);
 }
 
 #[test]
