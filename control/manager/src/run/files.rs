@@ -1,6 +1,7 @@
 //! Reads, writes and removes a node's swarm files: `node.json`, certificates and `raft/`. `integrity.rs`
 //! checks that they are complete, and `ca/identity.rs` handles the certificate files.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -48,6 +49,10 @@ struct Content {
     format: Option<u32>,
     #[serde(flatten)]
     info: MemberInfo,
+    /// The members that later builds add. The checksum covers them in sorted order, so they must be written
+    /// through this map. Otherwise the file counts as damaged after a downgrade.
+    #[serde(flatten)]
+    added: BTreeMap<String, serde_json::Value>,
 }
 
 /// The stored form of `node.json`: the member info and a checksum. The checksum reveals a flipped bit in an
@@ -113,6 +118,7 @@ pub fn store_member_info(state_dir: &Path, info: &MemberInfo) -> Result<(), RunE
     let content = Content {
         format: Some(FORMAT),
         info: info.clone(),
+        added: BTreeMap::new(),
     };
     let checked = Checksummed::new(content).and_then(|checked| serde_json::to_vec_pretty(&checked));
     let bytes = checked.map_err(|source| RunError::Decode {
@@ -166,5 +172,22 @@ mod tests {
                 "bit {bit}"
             );
         }
+    }
+
+    #[test]
+    fn a_member_of_a_later_build_is_no_damage() {
+        let directory = tempfile::tempdir().unwrap();
+        let load = |text: &str| {
+            std::fs::write(directory.path().join(NODE_FILE), text).unwrap();
+            load_member_info(directory.path())
+        };
+        let same_format = r#"{"format":1,"raft_id":2,"listen":"0.0.0.0:2377",
+            "advertise":"a:1","managers":[],"zone":"b",
+            "sha256":"/iGgQj5eegJ+p9z+83AlFIYE//pZPvAbs6d//ixf7hA="}"#;
+        assert_eq!(load(same_format).unwrap().unwrap().raft_id, 2);
+        let later_format = r#"{"format":2,"raft_id":2,"listen":"0.0.0.0:2377",
+            "advertise":"a:1","managers":[],"zone":"b",
+            "sha256":"TUMdpZ9e+2LK+ih2lEcz4EBwt7BhqsBmOmoi+Xt34W0="}"#;
+        assert!(matches!(load(later_format), Err(RunError::Incompatible { .. })));
     }
 }
