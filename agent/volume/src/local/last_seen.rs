@@ -283,4 +283,11 @@ mod tests {
             [true, true, false]
         );
     }
+
+    /// A file that does not parse counts as missing, so a new field needs a default.
+    #[test]
+    fn an_entry_of_the_baseline_is_read() {
+        let text = r#"{"has_data":true,"inode":4,"is_redirected":false}"#;
+        assert!(serde_json::from_str::<Entry>(text).unwrap().has_data);
+    }
 }

@@ -339,4 +339,12 @@ mod tests {
         assert!(recorded.message(id(9, 11)).contains("It votes only for"));
         assert!(recorded.message(id(9, 12)).contains("It has copied the rest"));
     }
+
+    /// A file that does not parse counts as missing, so a new field needs a default.
+    #[test]
+    fn the_mark_of_the_baseline_is_read() {
+        let text =
+            br#"{"raft_id":1,"term":2,"leader":1,"index":38,"own_index":37,"vote_term":2,"vote_leader":1}"#;
+        assert_eq!(parse(Path::new(FILE), text).unwrap().index, 38);
+    }
 }

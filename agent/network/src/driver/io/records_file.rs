@@ -186,4 +186,24 @@ mod tests {
         file.save(&records(2)).unwrap();
         assert!(file.is_behind());
     }
+
+    /// A file that does not parse counts as missing, so a new field needs a default.
+    #[test]
+    fn the_records_of_the_baseline_are_read() {
+        let text = r#"{
+            "local_networks": {"n": {"network_id": "1dov5im7avjq327jdz5za2hfy", "vni": 4097,
+                "subnet": "10.0.0.0/24", "gateway": "10.0.0.1", "internal": false,
+                "more_subnets": ["fd00::/64"], "mtu": "1400", "gateway_v6": "fd00::1"}},
+            "external_networks": {"m": "8qsray8po36oknmv0m2eop5mq"},
+            "endpoints": {"e": {"engine_network_id": "n", "address": "10.0.0.2", "address_v6": "fd00::2",
+                "routes_via_other_network": false, "routed_namespace": "/run/docker/netns/a",
+                "joined": {"sandbox_key": "/run/docker/netns/a", "container": 1, "host_name": "skep1",
+                    "ifindex": 7, "resolver_prefix": 32, "alias_index": 3},
+                "ports": [{"protocol": 6, "host_ip": "0.0.0.0", "host_port": 8080, "container_port": 80}]}},
+            "last_container": 1, "bridges": {}
+        }"#;
+        let records: DriverRecords = serde_json::from_str(text).unwrap();
+        let joined = records.endpoints["e"].joined.as_ref().unwrap();
+        assert_eq!((joined.ifindex, joined.alias_index), (Some(7), Some(3)));
+    }
 }

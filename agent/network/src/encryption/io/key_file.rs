@@ -54,3 +54,16 @@ impl KeyFile {
         in_place(|| disk::remove(&self.path)).on_file("remove the node's WireGuard keys", &self.path)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A file that does not parse counts as missing, so a new field needs a default.
+    #[test]
+    fn the_keys_of_the_baseline_are_read() {
+        let pair = serde_json::json!({"slot": 0, "private_key": vec![7; 32], "created_at_s": 1});
+        let saved = serde_json::json!({"pairs": [pair], "sending": 0, "since_s": 1});
+        assert_eq!(serde_json::from_value::<Keys>(saved).unwrap().pairs.len(), 1);
+    }
+}
