@@ -219,6 +219,21 @@ mod tests {
         }
     }
 
+    /// An upgrade reuses the pins of the same layout, with their old sizes and capacities. So each change of
+    /// a pinned map needs a higher [`LAYOUT`], also a new map, setting, counter or tail call.
+    #[test]
+    fn pinned_maps_change_only_with_the_layout() {
+        let describe = |map: &MapSpec| std::format!("{} {:?} {:?}", map.name, map.entry_size, map.capacity);
+        let pinned = ALL.iter().filter(|map| map.is_pinned());
+        let text: std::string::String = pinned.map(describe).collect();
+        let hash = (text.bytes()).fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        assert_eq!(
+            (LAYOUT, hash),
+            (1, 1_326_706_640),
+            "raise LAYOUT, and then update both numbers"
+        );
+    }
+
     /// An upgrade starts with an empty map if its name or its sizes have changed, and that ends open
     /// connections. So a change of this list needs code that converts the entries.
     #[test]

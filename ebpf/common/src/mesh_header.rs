@@ -118,6 +118,9 @@ mod tests {
             node: 0x0102_0304,
         };
         let (destination, source) = header.macs();
+        // Nodes of other versions read these bytes.
+        assert_eq!(destination, [2, 0xad, 0x4c, 1, 2, 1]);
+        assert_eq!(source, [2, 0xd0, 1, 2, 3, 4]);
         assert_eq!(MeshHeader::read(destination, source), Some(header));
         assert_eq!(MeshHeader::read([0xff; 6], source), None);
     }
