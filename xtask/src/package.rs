@@ -198,6 +198,7 @@ pub fn build_deb(source: &Source, program: &Program, is_quick: bool) -> Result<P
         )?
         .ok()?;
     }
+    // Never change this file: dpkg would stop an unattended upgrade on each host where it was edited.
     write(
         &staging.join("etc/skep/skep.toml"),
         &source.read("packaging/skep.toml")?,

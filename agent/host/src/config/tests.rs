@@ -5,7 +5,7 @@ use clap::{Args, Command};
 
 use super::*;
 
-const EXAMPLE: &str = include_str!("../../../../packaging/skep.toml");
+const EXAMPLE: &str = include_str!("../../../../packaging/skep.example.toml");
 
 fn cli() -> Command {
     Command::new("skep").subcommand(Options::augment_args(Command::new("agent")))
