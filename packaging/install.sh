@@ -79,7 +79,8 @@ install_skep() {
 	new_files >"$list"
 	systemctl daemon-reload
 	systemctl --quiet enable skep.service
-	systemctl restart skep.service || echo "Skep does not start. To see why: systemctl status skep"
+	# postinst reports a failure.
+	systemctl restart skep.service || true
 	"$here/scripts/postinst" configure "$before"
 }
 

@@ -64,7 +64,8 @@ else
 fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
-	systemctl restart skep.service || echo "Skep does not start. To see why: systemctl status skep"
+	# postinst reports a failure.
+	systemctl restart skep.service || true
 fi
 %include %{skep_scripts}/postinst
 
