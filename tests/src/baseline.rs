@@ -2,7 +2,7 @@
 //! a worker, a swarm backup, a volume with its marker, and a volume backup. The archive's keys protect nothing.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::cluster::{Builder, Cluster};
 use crate::node::Node;
 use crate::{command, http, swarm, until, workspace};
 
-const ARCHIVE: &str = "tests/baseline/state.tar.gz";
+/// Has one archive for each baseline so far, because backups outlive releases.
+const ARCHIVES: &str = "tests/baseline/state";
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Where both nodes mount the archive's files. The path is fixed, because the saved state refers to it.
 const FILES: &str = "/run/baseline";
@@ -34,8 +35,12 @@ const OBJECTS: [(&str, &[&str]); 6] = [
     ("/configs/mode", &["ID", "Spec"]),
 ];
 
-/// Runs a swarm with `agent`, and replaces the archive with its files.
+/// Runs a swarm with `agent`, and saves its files as the archive of the baseline that is named now.
 pub fn save(agent: PathBuf) -> Result<()> {
+    let revision =
+        fs::read_to_string(workspace().join("tests/baseline/revision")).context("read the revision")?;
+    let archive = workspace().join(format!("{ARCHIVES}/{}.tar.gz", revision.trim()));
+    fs::create_dir_all(workspace().join(ARCHIVES)).with_context(|| format!("create {ARCHIVES}"))?;
     let swarm = Swarm::start(Cluster::builder("baseline").agent(agent))?;
     let (manager, worker) = swarm.nodes();
     // The short interval forces a Raft snapshot. It is raised below, so that log entries follow the snapshot.
@@ -76,17 +81,26 @@ pub fn save(agent: PathBuf) -> Result<()> {
         shell(node, &format!("cp -a /var/lib/skep {FILES}/{}", node.name()))?;
     }
     shell(worker, &format!("cp -a {VOLUME} {FILES}/volume"))?;
-    swarm.tar("--create", &["--sort=name", "."])
+    swarm.tar("--create", &archive, &["--sort=name", "."])
 }
 
-/// Starts a swarm from the archive, and restores both backups.
+/// Starts a swarm from each archive, and restores both backups.
 ///
 /// # Errors
 /// This build cannot read a file, or has lost a part of it.
 pub fn check() -> Result<()> {
+    let entries = fs::read_dir(workspace().join(ARCHIVES)).with_context(|| format!("list {ARCHIVES}"))?;
+    for entry in entries {
+        let archive = entry?.path();
+        check_archive(&archive).with_context(|| archive.display().to_string())?;
+    }
+    Ok(())
+}
+
+fn check_archive(archive: &Path) -> Result<()> {
     let swarm = Swarm::start(Cluster::builder("baseline"))?;
     let (manager, worker) = swarm.nodes();
-    swarm.tar("--extract", &[])?;
+    swarm.tar("--extract", archive, &[])?;
     worker.engine(&["volume", "create", "data"])?.ok()?;
     shell(worker, &format!("cp -a {FILES}/volume/. {VOLUME}"))?;
 
@@ -138,10 +152,9 @@ impl Swarm {
         (self.cluster.node(1), self.cluster.node(2))
     }
 
-    fn tar(&self, action: &str, arguments: &[&str]) -> Result<()> {
+    fn tar(&self, action: &str, archive: &Path, arguments: &[&str]) -> Result<()> {
         let mut tar = Command::new("tar");
-        tar.args([action, "--gzip", "--file"])
-            .arg(workspace().join(ARCHIVE));
+        tar.args([action, "--gzip", "--file"]).arg(archive);
         command::run(tar.args(arguments).current_dir(&self.dir), TIMEOUT)?
             .ok()
             .map(drop)
