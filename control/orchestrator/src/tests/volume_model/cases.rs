@@ -182,3 +182,24 @@ fn the_choice_of_an_empty_start_holds_after_its_node_is_lost() {
         [""; 0]
     );
 }
+
+#[test]
+fn a_backup_is_restored_although_its_name_is_in_use_beside_a_shared_volume() {
+    const APP: usize = 2;
+    let protect = Protect {
+        has_backups: true,
+        has_copies: false,
+    };
+    let spread = [
+        protect,
+        Deploy(DB),
+        Settle,
+        Scale(DB, 2),
+        Settle,
+        ChangeMounts(DB),
+        PowerOff(1),
+        Settle,
+    ];
+    let share = [PowerOff(0), Deploy(APP), ChangeMounts(APP)];
+    assert_eq!(Model::new(true).play(&[&spread[..], &share].concat()), [""; 0]);
+}

@@ -1,7 +1,6 @@
 //! Determines for the scheduler which node has the data of a task's local volumes.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use skep_model::*;
 
@@ -219,12 +218,26 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
     let state = group.state;
     let mut records = group.volumes.iter().copied();
     let record = records.find(|record| needs_restore(group, record) && !record.users.is_empty())?;
-    let is_active = |node: &&Arc<Node>| node.spec.availability() == Availability::Active;
-    let mut nodes = state.ready_nodes().filter(is_active).peekable();
-    nodes.peek()?;
+    state.ready_nodes().find(|node| is_active(node))?;
+    if free_node(group).is_none() {
+        return Some((record, Reason::NoFreeNode));
+    }
+    let pinned = (group.volumes.iter().copied()).find(|record| lookup::is_pinned(state, record))?;
+    let mut exclusions = excluded_nodes(group, true).into_iter();
+    let is_in_use = exclusions.any(|exclusion| exclusion.node_id == pinned.node_id);
+    is_in_use.then_some((record, Reason::NameInUse(pinned)))
+}
+
+/// Returns a node on which the group's backups can be restored.
+pub fn free_node<'a>(group: &VolumeGroup<'a>) -> Option<&'a NodeId> {
     let exclusions = excluded_nodes(group, true);
-    let is_full = nodes.all(|node| exclusions.iter().any(|exclusion| exclusion.node_id == node.id));
-    is_full.then_some((record, Reason::NoFreeNode))
+    let nodes = group.state.ready_nodes().filter(|node| is_active(node));
+    let mut ids = nodes.map(|node| &node.id);
+    ids.find(|id| exclusions.iter().all(|exclusion| exclusion.node_id != **id))
+}
+
+fn is_active(node: &Node) -> bool {
+    node.spec.availability() == Availability::Active
 }
 
 /// For the group's volumes that have no node yet, returns the nodes that cannot take them.
@@ -251,7 +264,7 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
         return exclusions;
     }
     let is_eligible = |exclusions: &[NodeExclusion], node: &Node| {
-        node.spec.availability() == Availability::Active
+        is_active(node)
             && exclusions.iter().all(|exclusion| exclusion.node_id != node.id)
             && group
                 .tasks

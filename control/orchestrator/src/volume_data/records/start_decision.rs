@@ -33,6 +33,9 @@ pub enum Reason<'a> {
     /// The volume could be restored from its backup, but every node already uses another volume of that name.
     /// Only `placement.rs` returns this reason.
     NoFreeNode,
+    /// The volume could be restored from its backup, but the tasks also need the given volume, whose node uses
+    /// another volume of that name. Only `placement.rs` returns this reason.
+    NameInUse(&'a VolumeRecord),
 }
 
 pub fn decide<'a>(group: &VolumeGroup<'a>) -> Decision<'a> {
