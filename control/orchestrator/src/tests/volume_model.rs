@@ -63,6 +63,8 @@ struct Model {
     /// Each task with the services that it may write beside, even if they run the same program.
     peers: BTreeSet<(TaskId, ServiceId)>,
     losses: Losses,
+    /// The standbys that stayed behind when a person chose the data of another node.
+    declined_copies: BTreeSet<String>,
     last_id: u64,
 }
 
@@ -82,6 +84,7 @@ impl Model {
             stop_rounds: 0,
             peers: BTreeSet::new(),
             losses: Losses::default(),
+            declined_copies: BTreeSet::new(),
             last_id: 0,
         };
         (0..HOSTS).for_each(|host| model.join(host));

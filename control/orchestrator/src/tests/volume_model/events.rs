@@ -363,10 +363,9 @@ impl Model {
             valid.filter_map(|(_, dir)| dir.data)
         });
         let state = &self.world.state;
-        let copies = state
-            .volume_replications
-            .values()
-            .filter(|copy| state.nodes.contains_key(&copy.to));
+        let copies = state.volume_replications.values().filter(|copy| {
+            state.nodes.contains_key(&copy.to) && !self.declined_copies.contains(copy.id.as_str())
+        });
         let in_copies = copies
             .filter_map(|copy| self.copy_contents(&copy.id))
             .flat_map(Contents::into_values);
@@ -559,6 +558,11 @@ impl Model {
         }
         let group = VolumeGroup::for_volume(&state, record);
         if chosen.source() == VolumeSource::Existing {
+            let name = std::slice::from_ref(&record.name);
+            let copies = self.world.state.volume_replications.values();
+            let left =
+                copies.filter(|copy| copy.from != chosen.node_id && copy.covers(&record.node_id, name));
+            self.declined_copies.extend(left.map(|copy| copy.id.to_string()));
             // The person was told that these start empty, even if their disk has returned since the last report.
             for missing in missing_on(&group, &chosen.node_id) {
                 self.oracle.accept(&missing.users, &missing.name, None);

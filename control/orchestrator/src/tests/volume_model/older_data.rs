@@ -66,7 +66,12 @@ impl Model {
         let standbys = standbys.filter_map(|id| self.copy_contents(id));
         let in_standbys = Vec::from_iter(standbys.flat_map(Contents::into_values).flatten());
         for (name, dir) in snapshot {
-            if let Some((old, new)) = dir.data.zip(lost.get(&name).and_then(|dir| dir.data)) {
+            let Some(old) = dir.data else { continue };
+            // The snapshot may bring back a volume whose newest data was deleted.
+            let newest = self.oracle.newest(old);
+            let is_deleted = self.hosts.iter().all(|host| host.data(&name) != Some(newest));
+            let replaced = lost.get(&name).and_then(|dir| dir.data);
+            if let Some(new) = replaced.or(is_deleted.then_some(newest)) {
                 self.oracle.rolled_back(old, new, &in_standbys);
             }
         }
@@ -335,4 +340,22 @@ fn a_deliberate_removal_in_a_restored_swarm_waits_for_no_dead_node() {
     let recreate = [Remove(0), RemoveVolume(0, "a"), RemoveVolume(0, "b"), Deploy(0)];
     let model = after(false, false, &[&restore[..], &recreate].concat());
     assert_eq!(model.waiting(), BTreeMap::new());
+}
+
+#[test]
+fn a_snapshot_may_bring_back_a_deleted_volume() {
+    let history = [Snapshot(0), StartWithoutDisk(0), Prune(0), RollBack(0)];
+    assert_eq!(after(false, true, &[]).play(&history), [""; 0]);
+}
+
+#[test]
+fn a_task_does_not_wait_for_a_standby_that_was_not_chosen() {
+    let history = [
+        SnapshotThenRollBack(0),
+        Rejoin(0),
+        PowerOff(1),
+        FollowAdvice(3),
+        PowerOff(0),
+    ];
+    assert_eq!(after(false, true, &[]).play(&history), [""; 0]);
 }

@@ -62,8 +62,13 @@ impl Oracle {
         };
         // Slots of different services that have shared a volume must go on sharing it.
         let service = |user: &str| user.split('.').next().map(str::to_string);
+        let sharing = self.users_where(|_, _, id| Some(id) == known);
+        let is_lost = known.is_some_and(|id| self.lineages[&id].is_given_up);
         for ((other, _), lineage) in &mut self.users {
-            if Some(*lineage) == known && service(other) != service(user) {
+            // The replicas of one service have only happened to share the data, and part when it is lost.
+            let replicas = sharing.keys().filter(|(one, _)| service(one) == service(other));
+            let may_part = is_lost && replicas.count() > 1;
+            if Some(*lineage) == known && service(other) != service(user) && !may_part {
                 *lineage = id;
             }
         }
@@ -94,6 +99,12 @@ impl Oracle {
 
     pub fn is_newest(&self, data: Data) -> bool {
         self.lineages[&data.lineage].newest == data.version
+    }
+
+    /// Returns the newest version of the data, wherever it is.
+    pub fn newest(&self, data: Data) -> Data {
+        let version = self.lineages[&data.lineage].newest;
+        Data { version, ..data }
     }
 
     /// A backup must never put older data in front of newer data.

@@ -151,6 +151,15 @@ impl Model {
         });
     }
 
+    /// Unpins the volumes whose data was lost before the service was created with several replicas. The
+    /// managers may have forgotten those.
+    pub fn release_lost_names(&mut self, service: &str) {
+        let with_data = self.oracle.users_with_data();
+        self.rule.owners.retain(|(owner, name), slot| {
+            owner != service || with_data.contains_key(&(format!("{owner}.{slot}"), name.clone()))
+        });
+    }
+
     /// The pin belongs to the service: whichever slot remains must have the data of the earlier owner.
     fn set_owner(&mut self, service: &str, slot: u64, name: &str) {
         let (service, name) = (service.to_string(), name.to_string());

@@ -183,3 +183,20 @@ fn unpinned_volumes_have_backups_that_are_not_restored() {
     assert_ne!(running.unwrap().data("a").unwrap().lineage, saved.lineage);
     assert_eq!(model.play(&[]), [""; 0]);
 }
+
+#[test]
+fn replicas_are_not_pinned_for_a_deleted_volume_of_a_removed_service() {
+    let history = [Remove(0), Prune(0), Service(Create(0, THREE)), PowerOff(0)];
+    assert_eq!(running_after(false, ONE, &history), [0, 1, 1, 1]);
+}
+
+#[test]
+fn replicas_may_part_when_their_shared_data_is_lost() {
+    let shape = Shape {
+        host: Some(0),
+        label: PIN_ALL,
+        ..ONE
+    };
+    let history = [PowerOff(1), Scale(0, 2), PowerOff(0), Service(Create(1, THREE))];
+    assert_eq!(running_after(false, shape, &history), [0, 0, 1, 1]);
+}

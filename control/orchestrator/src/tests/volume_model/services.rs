@@ -214,6 +214,9 @@ impl Model {
         })) {
             return;
         }
+        if replicas(&spec).is_some_and(|count| count > 1) {
+            self.release_lost_names(&spec.name);
+        }
         let is_free = spec.task.constraints().is_empty() && spec.endpoint.is_none() && !has_opted_out(&spec);
         let Some(mount) = spec.task.container.mounts.first().filter(|_| is_free) else {
             return;
