@@ -8,7 +8,7 @@ use skep_model::*;
 
 use super::group::VolumeGroup;
 use super::start_decision::Reason;
-use super::{lookup, placement, unrecorded};
+use super::{lookup, unrecorded};
 use crate::duration_format::format_age;
 use crate::state::ClusterState;
 use crate::volume_data::local_volumes;
@@ -243,7 +243,7 @@ pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> S
         Reason::NoFreeNode => {
             format!("volume {name} cannot be restored, because each node has another volume of that name")
         }
-        Reason::NameInUse(other) => format!(
+        Reason::NameInUse(other, _) => format!(
             "volume {name} cannot be restored beside {}, because {} has another volume of that name",
             other.name, other.hostname
         ),
@@ -276,9 +276,8 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
             "the backup",
             format!("skep volume choose {} empty", reference(state, record)),
         ),
-        Reason::NameInUse(other) => {
-            let from = node_reference(state, &other.node_id);
-            let to = placement::free_node(group).map_or("NODE", |id| node_reference(state, id));
+        Reason::NameInUse(other, free) => {
+            let [from, to] = [&other.node_id, free].map(|id| node_reference(state, id));
             Advice::run("skep volume ls").or_last_resort(
                 format!("move {} to a node without such a volume", other.name),
                 format!("its place on {from}"),

@@ -218,22 +218,15 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
     let state = group.state;
     let mut records = group.volumes.iter().copied();
     let record = records.find(|record| needs_restore(group, record) && !record.users.is_empty())?;
-    state.ready_nodes().find(|node| is_active(node))?;
-    if free_node(group).is_none() {
-        return Some((record, Reason::NoFreeNode));
-    }
-    let pinned = (group.volumes.iter().copied()).find(|record| lookup::is_pinned(state, record))?;
-    let mut exclusions = excluded_nodes(group, true).into_iter();
-    let is_in_use = exclusions.any(|exclusion| exclusion.node_id == pinned.node_id);
-    is_in_use.then_some((record, Reason::NameInUse(pinned)))
-}
-
-/// Returns a node on which the group's backups can be restored.
-pub fn free_node<'a>(group: &VolumeGroup<'a>) -> Option<&'a NodeId> {
+    let mut nodes = state.ready_nodes().filter(|node| is_active(node)).peekable();
+    nodes.peek()?;
     let exclusions = excluded_nodes(group, true);
-    let nodes = group.state.ready_nodes().filter(|node| is_active(node));
-    let mut ids = nodes.map(|node| &node.id);
-    ids.find(|id| exclusions.iter().all(|exclusion| exclusion.node_id != **id))
+    let is_free = |id: &NodeId| exclusions.iter().all(|exclusion| exclusion.node_id != id);
+    let Some(free) = nodes.find(|node| is_free(&node.id)) else {
+        return Some((record, Reason::NoFreeNode));
+    };
+    let pinned = (group.volumes.iter().copied()).find(|record| lookup::is_pinned(state, record))?;
+    (!is_free(&pinned.node_id)).then_some((record, Reason::NameInUse(pinned, &free.id)))
 }
 
 fn is_active(node: &Node) -> bool {
