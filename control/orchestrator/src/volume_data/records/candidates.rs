@@ -279,7 +279,7 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
         Reason::NameInUse(other, free) => {
             let [from, to] = [&other.node_id, free].map(|id| node_reference(state, id));
             Advice::run("skep volume ls").or_last_resort(
-                format!("move {} to a node without such a volume", other.name),
+                format!("if its services may run on {to}, move {} there", other.name),
                 format!("its place on {from}"),
                 format!("skep volume move {} --from {from} --to {to}", other.name),
             )
