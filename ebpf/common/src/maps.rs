@@ -220,7 +220,7 @@ mod tests {
     }
 
     /// An upgrade reuses the pins of the same layout, with their old sizes and capacities. So each change of
-    /// a pinned map needs a higher [`LAYOUT`], also a new map, setting, counter or tail call.
+    /// a pinned map needs a higher [`LAYOUT`]. That includes a new map, setting, counter or tail call.
     #[test]
     fn pinned_maps_change_only_with_the_layout() {
         let describe = |map: &MapSpec| std::format!("{} {:?} {:?}", map.name, map.entry_size, map.capacity);

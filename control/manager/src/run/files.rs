@@ -49,8 +49,8 @@ struct Content {
     format: Option<u32>,
     #[serde(flatten)]
     info: MemberInfo,
-    /// The members that later builds add. The checksum covers them in sorted order, so they must be written
-    /// through this map. Otherwise the file counts as damaged after a downgrade.
+    /// The JSON fields that later builds add. The checksum covers them in sorted order, so they must be
+    /// written through this map. Otherwise the file counts as damaged after a downgrade.
     #[serde(flatten)]
     added: BTreeMap<String, serde_json::Value>,
 }

@@ -34,7 +34,8 @@ pub enum Reason<'a> {
     /// Only `placement.rs` returns this reason.
     NoFreeNode,
     /// The volume could be restored from its backup, but the tasks also need the given volume, whose node uses
-    /// another volume of that name. The given node does not. Only `placement.rs` returns this reason.
+    /// another volume of that name. On the given node, the name is free. Only `placement.rs` returns this
+    /// reason.
     NameInUse(&'a VolumeRecord, &'a NodeId),
 }
 
