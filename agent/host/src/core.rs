@@ -9,3 +9,4 @@ pub mod iptables;
 pub mod nat_addresses;
 pub mod node_addresses;
 pub mod prometheus;
+pub mod unit_environment;

@@ -12,10 +12,11 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use skep_common::default_if_not_found;
 use skep_host::core::dockerd::DAEMON_JSON;
+use skep_host::core::unit_environment::is_comment;
 use skep_host::docker_socket::{
     DEFAULT_SOCKET, DROP_IN, ENGINE_SOCKET, engine_socket, is_taken, swarm_mode_message,
 };
-use skep_host::io::systemd::{is_active, property, systemctl};
+use skep_host::io::systemd::{environment_files, is_active, next_command, property, systemctl};
 use skep_host::say;
 use skep_model::api::advice::Advice;
 use tokio::time::sleep;
@@ -186,9 +187,7 @@ async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Docker's `data-root`, which holds its images, containers and swarm state. The result can be wrong while
-/// Docker is stopped: if the systemd unit takes `--data-root` from a variable, only the running process shows
-/// the value.
+/// Docker's `data-root`, which holds its images, containers and swarm state.
 pub async fn data_root() -> PathBuf {
     let command_line = dockerd_command().await.unwrap_or_default();
     let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
@@ -221,18 +220,12 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
         });
     }
     let settings = daemon_json::read(Path::new(DAEMON_JSON))?;
-    let running = dockerd_command().await?;
-    let unit = property("docker.service", "ExecStart").await?;
-    let current = Hosts::read(&running, &settings);
-    let next = Hosts::read(&unit, &settings);
-    // The unit may take its options from variables. Only the running process's command line shows their
-    // values.
-    let hosts = if current.uses_socket_activation()
-        || (current.from_command_line && !next.from_command_line && unit.contains('$'))
-    {
-        current
-    } else {
-        next
+    let current = Hosts::read(&dockerd_command().await?, &settings);
+    let next = Hosts::read(&next_command("docker.service").await?, &settings);
+    // The unit may start dockerd through a script. Only the running process then shows the options.
+    let hosts = match current.uses_socket_activation() && !next.from_command_line {
+        true => current,
+        false => next,
     };
     let mut blocker = hosts.blocker(None);
     if blocker.is_some() {
@@ -246,28 +239,30 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     })
 }
 
-/// Finds the unit file or drop-in that makes dockerd open a socket itself.
+/// Finds the unit file, drop-in or environment file that makes dockerd open a socket itself.
 async fn file_with_options() -> anyhow::Result<Option<String>> {
     let unit_file = property("docker.service", "FragmentPath").await?;
     let drop_ins = property("docker.service", "DropInPaths").await?;
+    let environment = environment_files("docker.service").await?;
     let mut files = unit_file
         .split_whitespace()
         .chain(drop_ins.split_whitespace())
+        .chain(environment.iter().map(String::as_str))
         .rev();
-    let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.contains("unix://"));
+    let has_option = |line: &str| !is_comment(line) && line.contains("unix://");
+    let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.lines().any(has_option));
     Ok(files.find(has_options).map(String::from))
 }
 
-/// Returns dockerd's command line. Prefers the running process over the unit file, because the unit may take
-/// options from variables.
+/// Returns dockerd's command line. While dockerd is stopped, returns that of its next start.
 ///
 /// # Errors
-/// Fails if systemctl cannot be run.
+/// Fails if systemctl cannot be run, or if an environment file of the unit cannot be read.
 pub async fn dockerd_command() -> anyhow::Result<String> {
     let pid = property("docker.service", "MainPID").await?;
     match fs::read(format!("/proc/{pid}/cmdline")) {
         Ok(command) if pid != "0" => Ok(String::from_utf8_lossy(&command).replace('\0', " ")),
-        _ => property("docker.service", "ExecStart").await,
+        _ => next_command("docker.service").await,
     }
 }
 

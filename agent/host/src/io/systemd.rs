@@ -1,9 +1,13 @@
 //! Runs `systemctl` to start, stop and query units.
 
+use std::fs;
 use std::process::Output;
 
 use anyhow::{Context, bail};
+use skep_common::default_if_not_found;
 use tokio::process::Command;
+
+use crate::core::unit_environment::UnitEnvironment;
 
 /// Runs `systemctl` with these arguments.
 ///
@@ -61,6 +65,30 @@ pub async fn has_stop_job(unit: &str) -> anyhow::Result<bool> {
 pub async fn property(unit: &str, name: &str) -> anyhow::Result<String> {
     let output = call(&["show", "--property", name, "--value", unit]).await?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_string())
+}
+
+/// The unit's property `ExecStart`, with the values that its variables will have at the next start.
+///
+/// # Errors
+/// Fails if systemctl cannot be run, or if an environment file exists but cannot be read.
+pub async fn next_command(unit: &str) -> anyhow::Result<String> {
+    let mut files = Vec::new();
+    for path in environment_files(unit).await? {
+        let content = default_if_not_found(fs::read(&path)).with_context(|| format!("read {path}"))?;
+        files.push(String::from_utf8_lossy(&content).into_owned());
+    }
+    let environment = UnitEnvironment::parse(&property(unit, "Environment").await?, &files);
+    Ok(environment.expand(&property(unit, "ExecStart").await?))
+}
+
+/// The paths in the unit's `EnvironmentFile=` settings. The files may be missing.
+///
+/// # Errors
+/// Fails if systemctl cannot be run.
+pub async fn environment_files(unit: &str) -> anyhow::Result<Vec<String>> {
+    let listed = property(unit, "EnvironmentFiles").await?;
+    let paths = listed.lines().filter_map(|line| line.rsplit_once(" (ignore_errors="));
+    Ok(paths.map(|(path, _)| path.to_string()).collect())
 }
 
 async fn call(arguments: &[&str]) -> anyhow::Result<Output> {
