@@ -71,8 +71,10 @@ impl Hosts {
         }
     }
 
+    /// Whether dockerd takes its socket from systemd, and does not also open the default path itself.
     pub fn uses_socket_activation(&self) -> bool {
         self.all.iter().any(|host| host.starts_with(SYSTEMD_SOCKET))
+            && !self.all.iter().any(|host| is_default_socket(host))
     }
 
     /// The `tcp://` addresses, for remote clients.
@@ -217,6 +219,9 @@ mod tests {
         let by_options = |command: &str| Hosts::read(command, "");
         let debian = by_options("/usr/sbin/dockerd -H fd:// --containerd=/run/containerd/containerd.sock");
         assert!(debian.uses_socket_activation() && debian.blocker(None).is_none());
+        let both = by_options("dockerd -H fd:// -H unix:///var/run/docker.sock");
+        assert!(!both.uses_socket_activation() && both.blocker(None).is_some());
+        assert!(by_options("dockerd -H fd:// -H unix:///run/other.sock").uses_socket_activation());
         let own = by_options("/usr/bin/dockerd -H unix:///var/run/docker.sock --host=tcp://0.0.0.0:2375");
         assert_eq!(own.tcp(), ["tcp://0.0.0.0:2375"]);
         let (text, remedy) = own
