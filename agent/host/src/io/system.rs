@@ -112,10 +112,13 @@ pub fn plugin_files() -> BTreeSet<String> {
 
 /// Whether Docker is installed: its socket exists, or a dockerd binary that may start later.
 pub fn docker_installed(socket: &Path) -> bool {
+    socket.exists() || has_dockerd()
+}
+
+/// Whether the program dockerd is in `PATH`, or in a usual directory.
+pub fn has_dockerd() -> bool {
     let usual = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/snap/bin"];
-    socket.exists()
-        || has_command("dockerd")
-        || usual.iter().any(|dir| Path::new(dir).join("dockerd").exists())
+    has_command("dockerd") || usual.iter().any(|dir| Path::new(dir).join("dockerd").exists())
 }
 
 /// Whether a command is in `PATH`.

@@ -83,17 +83,17 @@ fn link_or_copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 /// Docker cannot remove the swarm's containers. Nothing that a retry needs has been removed in that case.
 pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     let socket = docker_socket::engine_socket(options.docker_socket.as_deref());
-    let engine = Engine::new(socket.clone());
-    let has_docker = system::docker_installed(&socket);
-    let is_swarm_mode_active = has_docker
-        && match engine.info().await {
-            Ok(info) => info.swarm_active,
-            Err(failure) => bail!(
-                "Docker does not respond, so the swarm's containers cannot be removed, and nothing was changed: {}. Start Docker, then run \
-                 apt purge skep again",
-                chain(&failure)
-            ),
-        };
+    let engine = Engine::new(socket);
+    let (has_docker, is_swarm_mode_active) = match engine.info().await {
+        Ok(info) => (true, info.swarm_active),
+        // A removed Docker leaves the file of its socket behind.
+        Err(_) if !system::has_dockerd() => (false, false),
+        Err(failure) => bail!(
+            "Docker does not respond, so the swarm's containers cannot be removed, and nothing was changed: {}. Start Docker, then run \
+             apt purge skep again",
+            chain(&failure)
+        ),
+    };
     // Docker calls the network driver when a network is removed.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     notify_managers(&options.state_dir).await;
