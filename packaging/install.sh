@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs the same files as the Debian package on other distributions, and removes them.
 set -eu
+umask 022
 
 usage() {
 	cat <<-END
@@ -78,7 +79,7 @@ install_skep() {
 	fi
 	new_files >"$list"
 	systemctl daemon-reload
-	systemctl --quiet enable skep.service
+	[ -n "$before" ] || systemctl --quiet enable skep.service
 	# postinst reports a failure.
 	systemctl restart skep.service || true
 	"$here/scripts/postinst" configure "$before"
@@ -97,7 +98,9 @@ remove_files() {
 remove_skep() {
 	if [ -e "$list" ]; then
 		"$here/scripts/prerm" remove
-		systemctl --quiet disable --now skep.service skep-backup.timer
+		systemctl --quiet disable --now skep.service
+		# The timer stays enabled for the next installation.
+		systemctl stop skep-backup.timer
 		installed=$(cat "$list")
 		rm "$list"
 		echo "$installed" | remove_files
@@ -106,7 +109,7 @@ remove_skep() {
 		fail "Skep is not installed, or not by this script"
 	fi
 	if [ "$1" = purge ]; then
-		rm -rf /etc/skep
+		rm -rf /etc/skep /etc/systemd/system/timers.target.wants/skep-backup.timer
 		"$here/scripts/postrm" purge
 	fi
 	echo "Skep is removed"
