@@ -5,6 +5,7 @@
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
 //! One more stops in the middle of an upgrade (`unpacked_package.rs`), and one stops Docker (`docker_stop.rs`).
+//! Another has unusual settings when Skep is installed (`installation.rs`).
 //! `maintenance.rs` then compares routine maintenance with Docker Swarm. Last, three machines migrate many stacks
 //! with volumes (`migrate_volume_setups.rs`).
 //! In a virtual machine, two machines migrate with Docker's routing mesh and an encrypted network
@@ -20,6 +21,7 @@ mod boot_rules;
 mod docker_stop;
 mod firewall;
 mod getting_started;
+mod installation;
 mod inventory;
 mod maintenance;
 mod migrate_by_hand;
@@ -102,6 +104,7 @@ fn run_main_suite() -> ExitCode {
                 suite::run(|| boot(&[0]), unpacked_package::TESTS),
                 suite::run(|| docker_stop::build_fixture(boot(&[0])?), docker_stop::TESTS),
                 suite::run(|| boot(&[0]), boot_rules::TESTS),
+                suite::run(|| boot(&[0]), installation::TESTS),
                 suite::run_without_fixture(maintenance::TESTS),
             ])
         });

@@ -87,7 +87,9 @@ pub async fn next_command(unit: &str) -> anyhow::Result<String> {
 /// Fails if systemctl cannot be run.
 pub async fn environment_files(unit: &str) -> anyhow::Result<Vec<String>> {
     let listed = property(unit, "EnvironmentFiles").await?;
-    let paths = listed.lines().filter_map(|line| line.rsplit_once(" (ignore_errors="));
+    let paths = listed
+        .lines()
+        .filter_map(|line| line.rsplit_once(" (ignore_errors="));
     Ok(paths.map(|(path, _)| path.to_string()).collect())
 }
 
