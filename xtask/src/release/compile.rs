@@ -15,6 +15,8 @@ use crate::{build_agent, build_ebpf, step};
 /// Builds the eBPF programs and all others in the checkout `root`, and returns the path of the agent. `time`
 /// is in seconds since 1970.
 pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
+    // The compilers see the sources without symbolic links, and must see the generated code below the same path.
+    let root = &root.canonicalize()?;
     let remaps = path_remaps(root)?;
     let flags = |option: &str| -> Vec<String> {
         let flag = |(from, to): &(PathBuf, String)| format!("{option}={}={to}", from.display());
@@ -70,7 +72,6 @@ fn path_remaps(root: &Path) -> Result<Vec<(PathBuf, String)>> {
             Path::new(&sysroot).join("lib/rustlib/src/rust"),
             format!("/rustc/{}", commit.context("rustc -vV names no commit")?),
         ),
-        // The compilers see the path without symbolic links.
-        (root.canonicalize()?, ".".to_string()),
+        (root.to_path_buf(), ".".to_string()),
     ])
 }
