@@ -14,7 +14,8 @@ use crate::step;
 const RELEASE: &str = "bookworm";
 /// A shell, Docker, and the programs that the tests run.
 const PACKAGES: &str = "base-files,base-passwd,netbase,dash,coreutils,findutils,grep,sed,tar,hostname,mount,util-linux,procps,kmod,\
-                        busybox-static,docker.io,iproute2,iptables,nftables,bpftool,curl";
+                        busybox-static,docker.io,iproute2,iptables,nftables,bpftool,curl,\
+                        bash,diffutils,python3,rsync,e2fsprogs,xfsprogs,btrfs-progs";
 /// The packages are not configured, because their scripts cannot run on this machine. This script does the
 /// necessary part.
 const SETUP_SCRIPT: &str = r#"
