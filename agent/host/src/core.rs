@@ -1,5 +1,5 @@
-//! Pure functions about the host: its addresses, disk space, cgroups and firewall rules. Also encodes
-//! metrics for Prometheus.
+//! Pure functions about the host: its addresses, disk space, cgroups, firewall rules and systemd units. Also
+//! encodes metrics for Prometheus.
 
 pub mod address;
 pub mod cgroup;

@@ -15,7 +15,7 @@ use crate::{build_agent, build_ebpf, step};
 /// Builds the eBPF programs and all others in the checkout `root`, and returns the path of the agent. `time`
 /// is in seconds since 1970.
 pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
-    // The compilers see the sources without symbolic links, and must see the generated code below the same path.
+    // Resolve symbolic links. Otherwise the paths of generated code would not match the remapped prefix.
     let root = &root.canonicalize()?;
     let remaps = path_remaps(root)?;
     let flags = |option: &str| -> Vec<String> {

@@ -249,8 +249,8 @@ async fn file_with_options() -> anyhow::Result<Option<String>> {
         .chain(drop_ins.split_whitespace())
         .chain(environment.iter().map(String::as_str))
         .rev();
-    let has_option = |line: &str| !is_comment(line) && line.contains("unix://");
-    let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.lines().any(has_option));
+    let names_socket = |line: &str| !is_comment(line) && line.contains("unix://");
+    let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.lines().any(names_socket));
     Ok(files.find(has_options).map(String::from))
 }
 

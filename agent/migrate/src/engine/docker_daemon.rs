@@ -28,7 +28,7 @@ pub async fn docker_swarm_dir() -> PathBuf {
 }
 
 /// Saves the path of Docker's data root. Call this before stopping Docker, because a stopped Engine cannot be
-/// queried. Reading its settings is not enough, because its unit may take the path from a variable.
+/// queried. Reading its settings is not enough, because a script may pass the path to dockerd.
 async fn remember_data_root() -> anyhow::Result<()> {
     let root = Engine::new(engine_socket(None)).info().await?.data_root;
     disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
