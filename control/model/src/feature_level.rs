@@ -1,8 +1,10 @@
 //! The feature levels that this version supports. `control/orchestrator/src/feature_level.rs` explains the
 //! levels, and applies their rules.
 
+/// The level from which managers apply the rules that keep a database on its files.
+pub const DATABASES: u32 = 2;
 /// The newest level that this version supports. A new swarm starts at this level.
-pub const LATEST: u32 = 1;
+pub const LATEST: u32 = DATABASES;
 /// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden
 /// option `--newest-level`.
 pub const TEST_ONLY: u32 = LATEST + 1;
