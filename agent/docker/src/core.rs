@@ -1,10 +1,12 @@
-//! Pure functions and types about containers (their state, secrets and configs), Docker's network driver
+//! Pure functions and types about containers (their state, databases, secrets and configs), Docker's network driver
 //! protocol, the supported releases of the Engine, and the IPsec entries of its Swarm mode.
 
 pub mod autostart;
 pub mod container;
+pub(crate) mod databases;
 pub mod driver_protocol;
 pub mod engine_version;
 pub mod secret_files;
+pub(crate) mod shell_script;
 pub(crate) mod swarm_ipsec;
 pub mod userns_remap;

@@ -5,6 +5,7 @@
 //! suits all Engines: 20.10 ends at 1.41, and 29.0 starts at 1.44. A negotiated version would be refused
 //! after the Engine is replaced.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +15,7 @@ use bollard::errors::Error as BollardError;
 use bollard::{API_DEFAULT_VERSION, Docker};
 use parking_lot::Mutex;
 use skep_host::error_format::redact_passwords;
+use skep_model::database::Database;
 use tokio::sync::watch;
 
 use crate::core::userns_remap::UsernsRemap;
@@ -23,6 +25,7 @@ pub mod builtin_images;
 mod container_state;
 mod containers;
 pub mod create;
+mod databases;
 mod events;
 mod exited_containers;
 pub mod gwbridge;
@@ -101,6 +104,8 @@ pub struct Engine {
     remap: watch::Sender<UsernsRemap>,
     /// The Engine's data root, as of the last [`Engine::info`].
     data_root: watch::Sender<Option<PathBuf>>,
+    /// The databases of the inspected containers, by container id. Finding them can take several calls.
+    databases: Arc<Mutex<BTreeMap<String, Vec<Database>>>>,
 }
 
 impl Engine {
@@ -111,6 +116,7 @@ impl Engine {
             read_timeout: Arc::new(Mutex::new(READ_TIMEOUT)),
             remap: watch::Sender::default(),
             data_root: watch::Sender::default(),
+            databases: Arc::default(),
         }
     }
 

@@ -24,6 +24,7 @@ pub mod container_routers;
 pub mod container_spec;
 mod copy_on_write;
 pub mod cron;
+pub mod database;
 pub mod deny_list;
 pub mod desired_state;
 pub mod device_label;

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use skep_model::database::Database;
 use skep_model::volume_writer::Writer;
-use skep_model::{Nanos, TaskId};
+use skep_model::{Labels, Nanos, TaskId};
 
 /// The latest result of a container's health check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,4 +53,16 @@ pub struct Container {
     /// Docker's data root when the container started. `None` if that is unknown, or if the container writes to
     /// no local volume.
     pub data_root: Option<PathBuf>,
+    /// The database servers that the container starts. May be empty once it has exited.
+    pub databases: Vec<Database>,
+    /// False if only the Engine's list has shown the container. `databases` is then unknown, and empty.
+    pub is_inspected: bool,
+}
+
+/// A running container that has a database, and belongs to no task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlainContainer {
+    pub name: String,
+    pub labels: Labels,
+    pub databases: Vec<Database>,
 }

@@ -83,6 +83,8 @@ pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
         stop_signal: config.stop_signal.unwrap_or_default(),
         writer,
         data_root: data_root.filter(|_| !labels.contains_key(label::NON_LOCAL_DATA)),
+        databases: Vec::new(),
+        is_inspected: true,
     })
 }
 
@@ -101,15 +103,8 @@ fn writer(
     labels: &HashMap<String, String>,
     mounts: Option<Vec<MountPoint>>,
 ) -> Option<Writer> {
-    let writable = mounts?.into_iter().filter(|mount| mount.rw != Some(false));
-    // Only a volume has a name, and a tmpfs has no source either.
-    let sources = writable.filter_map(|mount| {
-        [mount.name, mount.source]
-            .into_iter()
-            .flatten()
-            .find(|text| !text.is_empty())
-    });
-    let mut sources = Vec::from_iter(sources);
+    let writable = mounts.iter().flatten().filter(|mount| mount.rw != Some(false));
+    let mut sources = Vec::from_iter(writable.filter_map(mount_source).map(str::to_string));
     // The Engine lists the mounts in a random order.
     sources.sort();
     let (slot, _) = labels.get(label::TASK_NAME)?.rsplit_once('.')?;
@@ -120,6 +115,12 @@ fn writer(
         slot: slot.to_string(),
         sources,
     })
+}
+
+/// The name of a volume, or the source path of a bind mount. A tmpfs has neither.
+pub(super) fn mount_source(mount: &MountPoint) -> Option<&str> {
+    let mut names = [&mount.name, &mount.source].into_iter().flatten();
+    names.find(|name| !name.is_empty()).map(String::as_str)
 }
 
 /// Returns the end of a check's output on one line, because tools print their error last.
@@ -194,6 +195,8 @@ pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
         stop_signal: String::new(),
         data_root: None,
         writer,
+        databases: Vec::new(),
+        is_inspected: false,
     })
 }
 

@@ -19,7 +19,7 @@ use super::{
     Engine, EngineError, INSPECT_TIMEOUT, MAX_CALL_TIME, WRITE_TIMEOUT, container_state, if_exists,
     ignore_not_found, with_timeout,
 };
-use crate::core::container::Container;
+use crate::core::container::{Container, Phase};
 
 impl Engine {
     /// Returns the ids of the tasks' containers that have `label` (`key` or `key=value`), including stopped ones.
@@ -118,7 +118,17 @@ impl Engine {
 
     /// Returns the container if it exists and belongs to a task.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
-        Ok(if_exists(self.inspect(id).await)?.and_then(container_state::from_inspect))
+        let Some(response) = if_exists(self.inspect(id).await)? else {
+            self.databases.lock().remove(id);
+            return Ok(None);
+        };
+        let mut container = container_state::from_inspect(response.clone());
+        if let Some(container) = &mut container
+            && !matches!(container.phase, Phase::Exited { .. })
+        {
+            container.databases = self.databases(&response).await?;
+        }
+        Ok(container)
     }
 
     /// Path of a container's network namespace; None while it has none.

@@ -12,7 +12,7 @@ use skep_docker::core::container::{Container, Health, Phase};
 /// Whether the container must be inspected. That is the case if its cached state is missing or incomplete, or
 /// differs from `row`, the container's entry in the Engine's container list.
 pub fn needs_inspection(cached: Option<&Container>, row: &Container) -> bool {
-    if cached.is_some_and(|cached| cached.is_paused != row.is_paused) {
+    if cached.is_some_and(|cached| !cached.is_inspected || cached.is_paused != row.is_paused) {
         return true;
     }
     match (cached.map(|cached| (&cached.phase, cached.health)), &row.phase) {
@@ -49,6 +49,11 @@ pub fn old_data_root<'a>(containers: impl Iterator<Item = &'a Container>, curren
 /// Returns the state to assume for a container that is listed but cannot be inspected.
 pub fn without_inspection(cached: Option<&Container>, row: Container) -> Container {
     let Some(cached) = cached else { return row };
+    let row = Container {
+        databases: cached.databases.clone(),
+        is_inspected: cached.is_inspected,
+        ..row
+    };
     match (&cached.phase, &row.phase) {
         // Trust the cached exit: the exit event arrives before the Engine updates its list.
         (Phase::Exited { .. }, _) => cached.clone(),
@@ -90,6 +95,8 @@ mod tests {
             stop_signal: String::new(),
             data_root: None,
             writer: None,
+            databases: Vec::new(),
+            is_inspected: true,
             dynamic_ports: Vec::new(),
         }
     }

@@ -76,6 +76,8 @@ mod tests {
             stop_signal: String::new(),
             data_root: None,
             writer: None,
+            databases: Vec::new(),
+            is_inspected: true,
             dynamic_ports: Vec::new(),
         });
         let observed = Observed {

@@ -129,6 +129,8 @@ pub fn load(files: &TaskFiles) -> Result<Vec<(Container, Process)>, FileError> {
             dynamic_ports: Vec::new(),
             stop_signal: record.stop_signal,
             writer: None,
+            databases: Vec::new(),
+            is_inspected: true,
             data_root: None,
         };
         Some((container, process))

@@ -103,6 +103,8 @@ impl Engine {
                     stop_signal: String::new(),
                     data_root: None,
                     writer: None,
+                    databases: Vec::new(),
+                    is_inspected: true,
                     dynamic_ports: Vec::new(),
                 };
                 containers.insert(id, container);
