@@ -92,6 +92,19 @@ impl Service {
         self.deploy("update_config", json!({"order": "start-first"}))
     }
 
+    /// Makes the task run this command line, with a program of that name that only sleeps.
+    pub(super) fn runs(mut self, line: &str) -> Self {
+        let program = line.split(' ').next().unwrap_or(line);
+        let install = format!("echo 'exec sleep 100000' >/bin/{program}; chmod +x /bin/{program}");
+        let script = self.entry["entrypoint"][2].as_str().unwrap_or_default();
+        self.entry["entrypoint"][2] = json!(script.replace("sleep $$1", &format!("{install}; {line}")));
+        self
+    }
+
+    pub(super) fn shared(self) -> Self {
+        self.deploy("labels", json!({"skep.volume.shared": "true"}))
+    }
+
     pub(super) fn env(mut self, variable: &str) -> Self {
         self.entry["environment"] = json!([variable]);
         self

@@ -14,6 +14,7 @@ pub type Setup = (&'static str, Vec<Service>);
 pub fn all() -> impl Iterator<Item = Setup> {
     [
         applications(),
+        database_servers(),
         workers(),
         clusters(),
         one_offs(),
@@ -72,6 +73,51 @@ fn applications() -> Vec<Setup> {
                 service("app", "server", "logs"),
                 service("shipper", "promtail", "logs:ro positions").global(),
             ],
+        ),
+    ]
+}
+
+/// Set-ups that resemble two database servers on one directory.
+fn database_servers() -> Vec<Setup> {
+    let postgres = |name, line: &str| service(name, "postgres", "data").runs(line);
+    let redis = |name, options: &str| {
+        service(name, "redis", "data").runs(&format!("redis-server {options} --dir /v/data"))
+    };
+    vec![
+        (
+            "sidecar",
+            vec![
+                postgres("db", "postgres -D /v/data").start_first(),
+                postgres("backup", "pg_basebackup -h postgres -U postgres -D /v/data").late(),
+            ],
+        ),
+        (
+            "subdirs",
+            vec![
+                postgres("one", "postgres -D /v/data/one"),
+                postgres("two", "postgres -D /v/data/two").late(),
+            ],
+        ),
+        (
+            "sentinel",
+            vec![
+                redis("primary", ""),
+                redis("replica", "--replicaof primary 6379"),
+                redis("sentinel", "/etc/sentinel.conf --sentinel"),
+                redis("cache", "--save ''").start_first(),
+            ],
+        ),
+        (
+            "uploads",
+            vec![
+                service("app", "app", "data")
+                    .runs("server /v/data/dump.rdb")
+                    .start_first(),
+            ],
+        ),
+        (
+            "labelled",
+            vec![redis("blue", ""), redis("green", "").shared().late()],
         ),
     ]
 }
