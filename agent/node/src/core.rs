@@ -2,6 +2,7 @@
 
 pub mod anycast;
 pub mod container_list;
+pub mod databases;
 pub mod engine_outage;
 pub mod etc_hosts;
 pub mod isolation;

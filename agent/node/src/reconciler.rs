@@ -49,6 +49,7 @@ mod events;
 mod inspections;
 mod nat_removal;
 mod observe;
+mod plain_databases;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -59,6 +60,7 @@ pub use channels::Channels;
 use events::Event;
 use inspections::Inspections;
 use nat_removal::NatRemoval;
+use plain_databases::PlainDatabases;
 use supervisor::Supervisor;
 use worker::{Outcome, Worker, task_span};
 
@@ -90,6 +92,7 @@ struct Reconciler {
     desired: watch::Receiver<DesiredState>,
     worker: Arc<Worker>,
     inspections: Inspections,
+    plain_databases: PlainDatabases,
     observed: Observed,
     supervisor: Supervisor,
     backoffs: BTreeMap<TaskId, Backoff>,
@@ -161,6 +164,7 @@ impl Reconciler {
         Reconciler {
             supervisor: Supervisor::new(worker.clone()),
             inspections: Inspections::new(worker.engine.clone()),
+            plain_databases: PlainDatabases::new(worker.engine.clone()),
             desired: worker.channels.desired.clone(),
             worker,
             observed: Observed::default(),
@@ -210,6 +214,8 @@ impl Reconciler {
             .interrupted
             .extend(exited.map(|row| row.task_id.clone()));
         self.handle_list(rows);
+        self.plain_databases = PlainDatabases::new(self.worker.engine.clone());
+        self.observed.plain_databases = None;
         // Inspect all running containers again. A container may have restarted while no events were received,
         // and the list does not show its new process id. Those without a process id are being inspected already.
         for container in self.observed.containers.values() {
@@ -227,7 +233,9 @@ impl Reconciler {
         let mut exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
         let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
         loop {
+            self.plain_databases.sync(&mut self.observed);
             let plan = self.step();
+            self.report_database_servers();
             self.report_paused();
             self.report_old_data_root();
             if self.worker.network().is_some() {
@@ -245,6 +253,9 @@ impl Reconciler {
                     Ok(())
                 }
                 Some(results) = self.inspections.next() => self.handle_inspections(results).await,
+                Some(listed) = self.plain_databases.next() => {
+                    listed.map(|containers| self.observed.plain_databases = Some(containers))
+                }
                 Some(Ok(found)) = self.file_scan.join_next() => {
                     match found {
                         Ok(task_ids) => self.tasks_with_files.extend(task_ids),

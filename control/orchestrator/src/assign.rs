@@ -14,6 +14,7 @@ pub(crate) mod endpoints;
 pub mod incremental_cache;
 mod invalidation;
 pub mod node_view;
+mod overlaps;
 mod peers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -407,6 +408,8 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
             }),
         runs_when_listening: service.is_some_and(|s| update_settings::runs_when_listening(&s.spec)),
         needs_newest_image: service.is_some_and(|service| needs_newest_image(service, task)),
+        is_volume_shared: service.is_some_and(|service| records::duplicates::is_shared(&service.spec)),
+        is_slot_running_elsewhere: overlaps::is_slot_running_elsewhere(state, task),
         generic: task.generic.clone(),
         workload: service.map(|service| default_egress::local_workload(state, &service.spec)),
         default_log_driver: task.default_log_driver.clone(),

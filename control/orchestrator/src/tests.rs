@@ -8,6 +8,7 @@ mod compose_labels;
 mod conditions;
 mod crash_loop;
 mod cron;
+mod database_servers;
 mod default_egress;
 mod deny_list;
 mod drain;

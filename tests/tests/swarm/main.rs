@@ -8,6 +8,7 @@ mod clients;
 mod compose;
 mod compose_parity;
 mod cron;
+mod database_servers;
 mod disk_faults;
 mod dns;
 mod encryption;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
         service_options::TESTS,
         placement::TESTS,
         volume_moves::TESTS,
+        database_servers::TESTS,
         networks::TESTS,
         dns::TESTS,
         flows::TESTS,

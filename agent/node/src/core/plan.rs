@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_docker::core::container::{Container, Health, Phase};
+use skep_docker::core::container::{Container, Health, Phase, PlainContainer};
 use skep_model::desired_state::DesiredState;
 use skep_model::{
     ContainerStatus, ErrorReason, MountKind, NetworkId, NodeId, OpenEnum, PublishMode, TaskAssignment,
@@ -20,6 +20,7 @@ use skep_orchestrator::lifecycle;
 use skep_orchestrator::network::dynamic_ports::fill_dynamic;
 use skep_orchestrator::volume_data::predecessors::{self, Neighbors};
 
+use super::databases;
 use super::task_error::{Exit, TaskError, with_health_output};
 
 /// Milliseconds on a monotonic clock.
@@ -63,6 +64,8 @@ pub struct Observed {
     pub retry_at: BTreeMap<TaskId, Millis>,
     /// The services that have shared a volume with each running container.
     pub neighbors: Neighbors,
+    /// The database servers outside of tasks. `None` until they have been listed.
+    pub plain_databases: Option<Vec<PlainContainer>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -199,17 +202,44 @@ impl Observed {
         container.phase == Phase::Created && self.retry_at.contains_key(&container.task_id)
     }
 
-    /// Returns the reason why the container must not start yet, if its predecessor may still write to its volumes.
-    fn predecessor_wait(&self, desired: &DesiredState, container: &Container) -> Option<String> {
+    /// Returns the reason why the container must not start yet: another container runs its database server, or
+    /// its predecessor may still write to its volumes. `planned` has the actions of this round so far.
+    fn wait_reason(
+        &self,
+        desired: &DesiredState,
+        container: &Container,
+        planned: &[Action],
+    ) -> Option<TaskError> {
         let new = container.writer.as_ref()?;
+        let is_planned = |other: &Container| {
+            let mut actions = planned.iter();
+            actions.any(
+                |action| matches!(action, Action::Start { container_id, .. } if *container_id == other.id),
+            )
+        };
+        let has_start = |c: &Container| {
+            desired
+                .task(&c.task_id)
+                .is_none_or(|task| self.state_of(task) >= TaskState::Starting)
+        };
         let active = self.containers.values().filter(|c| match c.phase {
+            _ if c.id == container.id => false,
             Phase::Running { .. } => true,
             // The Engine may still carry out a start that is in flight or has timed out.
-            Phase::Created => self.awaits_engine(&c.task_id) || self.retry_at.contains_key(&c.task_id),
+            Phase::Created => {
+                has_start(c) && (self.awaits_engine(&c.task_id) || self.retry_at.contains_key(&c.task_id))
+                    || !c.databases.is_empty() && is_planned(c)
+            }
             Phase::Exited { .. } => false,
         });
-        let active = Vec::from_iter(active.filter_map(|c| c.writer.as_ref()));
-        predecessors::wait_reason(&desired.assignments, new, &active, &self.neighbors)
+        let active = Vec::from_iter(active);
+        let assignments = &desired.assignments;
+        databases::wait_reason(assignments, container, &active, self.plain_databases.as_deref()).or_else(
+            || {
+                let writers = Vec::from_iter(active.iter().filter_map(|c| c.writer.as_ref()));
+                predecessors::wait_reason(assignments, new, &writers, &self.neighbors).map(TaskError::from)
+            },
+        )
     }
 
     /// Returns the later of two task states: the state that this node reported, and the state that the
@@ -464,8 +494,9 @@ fn plan_start(
             if desired_state < TaskState::Running {
                 return;
             }
-            if let Some(err) = observed.predecessor_wait(desired, container) {
-                if observed.statuses.get(&task_id).is_none_or(|s| s.err != err) {
+            if let Some(err) = observed.wait_reason(desired, container, &reporter.plan.actions) {
+                let is_reported = |s: &TaskStatus| s.err == err.text && s.reason == err.reason;
+                if !err.text.is_empty() && !observed.statuses.get(&task_id).is_some_and(is_reported) {
                     let state = reporter.state.known().unwrap_or(TaskState::Ready);
                     reporter.push(state, "prepared", err, Some(container));
                 }

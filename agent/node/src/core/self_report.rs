@@ -50,6 +50,8 @@ pub enum Component {
     ClosedMesh,
     /// Tasks write to volumes in a directory that is no longer Docker's data root.
     DataRoot,
+    /// Two containers run a database server on one directory.
+    Databases,
 }
 
 impl Component {
@@ -87,6 +89,7 @@ impl Component {
             Component::DockerRules => *id == Id::DockerRules,
             Component::ClosedMesh => *id == Id::FirewallClosed,
             Component::DataRoot => *id == Id::DockerDataRoot,
+            Component::Databases => *id == Id::DatabaseServers,
         }
     }
 
@@ -115,6 +118,13 @@ impl Component {
                 Advice::new(
                     "update no service yet. Stop Docker, copy the volumes of these tasks to the new directory again, and start Docker. See the new directory",
                     "docker info --format '{{.DockerRootDir}}'",
+                ),
+            )),
+            Component::Databases => Some((
+                FindingId::DatabaseServers,
+                Advice::new(
+                    "dump the data of both servers, because each may have writes that the other lacks. Then keep one: scale the service down, or remove the other service or container. See the containers",
+                    "docker ps",
                 ),
             )),
             _ => None,

@@ -42,7 +42,9 @@ impl SentStatuses {
 fn needs_report(status: &TaskStatus, observed_state: OpenEnum<TaskState>, sent: Option<&TaskStatus>) -> bool {
     let reported_state = sent.map_or(observed_state, |sent| sent.state.max(observed_state));
     let is_stuck = status.state < TaskState::Running && !status.err.is_empty();
-    let is_sent = sent.is_some_and(|sent| (sent.unhealthy, &sent.err) == (status.unhealthy, &status.err));
+    let is_sent = sent.is_some_and(|sent| {
+        (sent.unhealthy, &sent.err, sent.reason) == (status.unhealthy, &status.err, status.reason)
+    });
     status.state > reported_state
         || (status.state == reported_state && (is_stuck || status.unhealthy) && !is_sent)
 }

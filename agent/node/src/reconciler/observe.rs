@@ -13,6 +13,7 @@ use super::events::{self, Event};
 use super::inspections::Inspection;
 use super::{RELIST_INTERVAL, Reconciler};
 use crate::core::container_list::{needs_inspection, needs_list, old_data_root, without_inspection};
+use crate::core::databases;
 use crate::core::self_report::Component;
 
 impl Reconciler {
@@ -95,6 +96,16 @@ impl Reconciler {
             .set_problem(Component::DataRoot, problem);
     }
 
+    /// Reports the database directories that have several servers.
+    pub(super) fn report_database_servers(&self) {
+        let containers = self.observed.containers.values();
+        let running = Vec::from_iter(containers.filter(|one| matches!(one.phase, Phase::Running { .. })));
+        let plain = self.observed.plain_databases.as_deref().unwrap_or_default();
+        let problems = databases::conflicts(&self.desired.borrow().assignments, &running, plain);
+        let reporter = &self.worker.channels.reporter;
+        reporter.update(|self_report| self_report.set_problems(Component::Databases, problems));
+    }
+
     /// Handles one event and all events queued behind it.
     pub(super) fn handle_events(
         &mut self,
@@ -119,6 +130,8 @@ impl Reconciler {
             self.observed.interrupted.insert(event.task_id);
             return;
         }
+        self.plain_databases.is_outdated |=
+            event.task_id.is_empty() && matches!(event.action.as_str(), "start" | "die" | "rename");
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");
         if let Some(code) = exit_code

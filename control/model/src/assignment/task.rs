@@ -44,6 +44,12 @@ pub struct TaskAssignment {
     /// Whether the task starts as part of an update. Unlike a restart or a rollback, it waits for a slow registry.
     #[prost(bool, tag = "46")]
     pub needs_newest_image: bool,
+    /// Whether the service has the label `skep.volume.shared` now. `service` has the labels at the task's creation.
+    #[prost(bool, tag = "50")]
+    pub is_volume_shared: bool,
+    /// Whether the task has yet to start, and an older task of its slot still runs on another node. Both have mounts.
+    #[prost(bool, tag = "51")]
+    pub is_slot_running_elsewhere: bool,
     /// The node's host name, for templates.
     #[prost(string, tag = "11")]
     pub node_hostname: String,

@@ -226,6 +226,10 @@ pub enum ErrorReason {
     Evicted = 9,
     /// The task waits, because a duplicate of its service has its volume.
     Duplicate = 10,
+    /// The task waits, because the old task of its slot runs the same database server on its directory.
+    DatabaseInSlot = 11,
+    /// The task waits, because a container that is meant to run has the same database server on its directory.
+    DatabaseInUse = 12,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

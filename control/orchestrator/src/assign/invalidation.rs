@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use skep_model::{AttachmentId, NetworkId, NodeId, ServiceId, TaskId};
 
+use super::overlaps;
 use crate::state::*;
 
 /// The ids of the objects whose assignments must be rebuilt.
@@ -84,6 +85,19 @@ impl<'a> StaleSet<'a> {
             stale
                 .attachments
                 .extend(new.attachments.by(by, id).map(|attachment| &attachment.id));
+        }
+        // The assignment of a starting task depends on the other tasks of its slot.
+        let tasks = stale
+            .tasks
+            .iter()
+            .filter_map(|id| old.tasks.get(*id).or(new.tasks.get(*id)));
+        let mounting = tasks.filter(|task| !task.spec.container.mounts.is_empty());
+        for id in BTreeSet::from_iter(mounting.map(|task| &task.service_id)) {
+            let starting = new
+                .tasks
+                .by(By::Service, id)
+                .filter(|task| overlaps::may_overlap(new, task));
+            stale.tasks.extend(starting.map(|task| &task.id));
         }
         stale
     }

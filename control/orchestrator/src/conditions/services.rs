@@ -311,9 +311,11 @@ fn volume_on_down_node<'a>(
 /// old task still runs.
 fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
     let served = slots.iter().filter(|slot| slot.running().is_some());
+    let is_stuck =
+        |task: &Task| now >= start_deadline(task) || task.status.reason == ErrorReason::DatabaseInUse;
     let task = served
         .filter_map(Slot::live)
-        .find(|task| task.status.state() < TaskState::Running && now >= start_deadline(task))?;
+        .find(|task| task.status.state() < TaskState::Running && is_stuck(task))?;
     let reason = match without_output(&task.status) {
         "" => "a new task is still starting",
         error => error,

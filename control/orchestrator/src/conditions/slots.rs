@@ -114,6 +114,7 @@ impl<'a> Slot<'a> {
             record.is_some_and(|record| has_open_move(state, &record.node_id))
         };
         now < start_deadline(task)
+            && task.status.reason != ErrorReason::DatabaseInUse
             && (matches!(task.status.state(), TaskState::Ready | TaskState::Starting)
                 || self.newest(is_stopping).is_some()
                 || is_moving())
@@ -172,6 +173,11 @@ pub fn cause(task: &Task) -> &str {
 pub fn advice(service: &str, task: Option<&Task>) -> Advice {
     if task.is_some_and(|task| task.status.state() == TaskState::Pending) {
         return Advice::run(format!("skep explain {service}"));
+    }
+    if task.is_some_and(|task| task.status.reason == ErrorReason::DatabaseInUse) {
+        let explanation = "two servers on one directory destroy a database. Give each its own volume, as with \
+            {{.Task.Slot}} in the name, or keep only one of them. See the tasks";
+        return Advice::new(explanation, list_tasks(service));
     }
     if task.is_some_and(stays_complete) {
         let explanation = format!("{FOREGROUND}; see when its tasks ended");

@@ -89,7 +89,7 @@ pub const LABELS: &[Label] = &[
     label("skep.volume.affinity.keep", &[Service], Bool, &[], "`false`",
         "An update that has neither this label nor `skep.volume.affinity` keeps both. `skep migrate` sets it"),
     label("skep.volume.shared", &[Service], Bool, &[], "`false`",
-        "A [duplicate](../concepts/volumes.md#two-writers) of the service may write to the same volume, as in a blue/green deployment"),
+        "A [duplicate](../concepts/volumes.md#two-writers) of the service may write to the same volume, as in a blue/green deployment. A [database server](../concepts/volumes.md#one-server-for-each-database) may start beside another one"),
     label("skep.volume.shared.keep", &[Service], Bool, &[], "`false`",
         "An update that has neither this label nor `skep.volume.shared` keeps both"),
     label("skep.volume.bind-mounts", &[Service], Text, &[], "none",

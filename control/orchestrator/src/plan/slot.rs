@@ -72,10 +72,11 @@ fn current_task<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
 
 /// Shuts down all tasks in the slot except `current`. A healthy running task is kept until `current` is
 /// running and healthy too. If that older task is on a drained node, it is kept only if some node can take
-/// `current`.
+/// `current`. A database server is not kept if `current` waits for its directory.
 pub fn shut_down_others<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], current: &Task) {
+    let needs_directory = current.status.reason == ErrorReason::DatabaseInSlot;
     for task in slot.iter().filter(|t| should_run(t) && t.id != current.id) {
-        if serves(round, current) || !serves(round, task) {
+        if serves(round, current) || !serves(round, task) || needs_directory {
             round.set_desired_state(task, TaskState::Shutdown);
             continue;
         }

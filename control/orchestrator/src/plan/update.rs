@@ -121,6 +121,7 @@ impl<'a> Update<'a> {
             } else if matches!(state, SlotState::Unchanged(_) | SlotState::Replaced(..))
                 && is_awaited(slot, task)
                 && !pinned::waits_for_data(round.state, service, slot, task)
+                && !order::waits_for_other_slot(round, slots, task)
             {
                 update.waiting.push(task);
             }

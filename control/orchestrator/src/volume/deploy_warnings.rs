@@ -121,8 +121,8 @@ fn overlaps(state: &ClusterState, spec: &ServiceSpec, task: &Task) -> Option<Str
     let mut mounts = lookup::mounts(state, task).into_iter();
     let mount = mounts.find(|mount| mount.is_written && mount.affinity == Affinity::Owner)?;
     Some(format!(
-        "with start-first, two tasks of service {} write to volume {} at once, which corrupts a database. \
-         Use stop-first, or accept it with the label {SHARED_LABEL}=true",
+        "with start-first, two tasks of service {} write to volume {} at once, unless they run PostgreSQL, Redis, \
+         MySQL or MongoDB. Use stop-first, or if the program can share its files, the label {SHARED_LABEL}=true",
         spec.name, mount.name
     ))
 }

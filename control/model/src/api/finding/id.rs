@@ -135,6 +135,7 @@ finding_ids! {
         VolumeBackup = "volume-backup": "A [volume backup](../guides/volume-backups.md) failed, or is over six hours late. Or a service asks for backups, and there is no repository.",
         VolumeData = "volume-data": "A task waits until you [choose its data](../concepts/volumes.md#which-data-a-task-starts-on).",
         VolumeDuplicate = "volume-duplicate": "A service waits, because it would [run twice on one volume](../concepts/volumes.md#two-writers).",
+        DatabaseServers = "database-servers": "Two containers of a node run [the same database server on one directory](../concepts/volumes.md#one-server-for-each-database), which destroys its data. One is a plain container, or both ran before an upgrade of Skep.",
         VolumeFresh = "volume-fresh": "A service started without its earlier data, after the removal of a node or a rename. Or it started away from the only node that has its volume.",
         VolumeSplit = "volume-split": "Services with one replica mount one volume name on different nodes, and so see different files. If that is intended, confirm it with the printed command.",
         VolumeFailover = "volume-failover": "A node is down, and [its standbys could take over](../guides/volume-replication.md#manual-failover).",

@@ -3,7 +3,7 @@
 use skep_model::*;
 
 use crate::plan::restart;
-use crate::plan::round::Round;
+use crate::plan::round::{Round, Slots};
 use crate::plan::slot::{new_task, serves};
 use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
@@ -68,4 +68,11 @@ pub fn stop_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a 
         by_update: true,
         ..new_task(service, slot_key_of(task), waits)
     });
+}
+
+/// Whether the task waits because another slot runs its database server. The update must reach that slot.
+pub fn waits_for_other_slot(round: &Round, slots: &Slots, task: &Task) -> bool {
+    let holds_directory =
+        |other: &&Task| other.slot != task.slot && other.node_id == task.node_id && serves(round, other);
+    task.status.reason == ErrorReason::DatabaseInUse && slots.values().flatten().any(holds_directory)
 }
