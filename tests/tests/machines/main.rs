@@ -12,7 +12,7 @@
 //! (`migrate_routing_mesh.rs`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program
-//! labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`).
+//! labelled as the next version, and supports the test-only feature level (`feature_level::TEST_ONLY`).
 //! `SKEP_PACKAGE_BASELINE` names the baseline's package, with which `baseline_upgrade.rs` runs last.
 
 mod apt_repository;

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use skep_model::feature_level::{LATEST, TEST_ONLY};
 use skep_tests::client::{Background, count_by_host};
 use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
@@ -207,7 +208,10 @@ pub fn wait_for_level(machine: &Machine, text: &str) -> Result<()> {
 }
 
 fn upgrades_cause_no_downtime(fixture: &Fixture) -> Result<()> {
-    wait_for_level(fixture.machine(1), "level 1, the newest that its nodes know")?;
+    wait_for_level(
+        fixture.machine(1),
+        &format!("level {LATEST}, the newest that its nodes know"),
+    )?;
     under_load(fixture, || {
         install(fixture.machine(3), "/root/skep-next.deb")?;
         install(fixture.machine(3), "/root/skep.deb")?;
@@ -219,19 +223,28 @@ fn upgrades_cause_no_downtime(fixture: &Fixture) -> Result<()> {
         swarm::wait_for_nodes(fixture.machine(1), 3, DEFAULT_TIMEOUT)?;
         Ok(())
     })?;
-    wait_for_level(fixture.machine(2), "level 1; every node knows level 2")
+    wait_for_level(
+        fixture.machine(2),
+        &format!("level {LATEST}; every node knows level {TEST_ONLY}"),
+    )
 }
 
 fn a_finished_upgrade_cannot_be_undone(fixture: &Fixture) -> Result<()> {
     let machine = fixture.machine(2);
     machine.sh("skep upgrade finish")?;
-    wait_for_level(machine, "level 2, the newest that its nodes know")?;
+    wait_for_level(
+        machine,
+        &format!("level {TEST_ONLY}, the newest that its nodes know"),
+    )?;
     under_load(fixture, || {
         let refused = install(machine, "/root/skep.deb");
         let Err(error) = refused else {
             bail!("the older version was installed")
         };
-        ensure!(format!("{error:#}").contains("level 2"), "{error:#}");
+        ensure!(
+            format!("{error:#}").contains(&format!("level {TEST_ONLY}")),
+            "{error:#}"
+        );
         machine.sh("docker node ls && systemctl is-active skep")?;
         Ok(())
     })
