@@ -32,6 +32,9 @@ const PURE_CRATES: &[&str] = &[
     "ingress/routing/src/",
 ];
 
+/// The only test code of a pure crate that uses files and processes. It stores the recordings of `apply`.
+const RECORDING_FILES: &str = "control/orchestrator/src/tests/recorded/files.rs";
+
 /// Patterns that no source file may contain, each with its reason.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("#[allow(", "use #[expect(.., reason = \"..\")]"),
@@ -134,7 +137,7 @@ fn check_source(file: &str, text: &str) -> Vec<String> {
             violations.extend(found.map(|(pattern, reason)| format!("{file}:{number}: {pattern}: {reason}")));
         }
     }
-    if is_core(file) {
+    if is_core(file) && file != RECORDING_FILES {
         for (number, line) in code_lines(text) {
             let found = IMPURE.iter().filter(|pattern| has_word(line, pattern));
             violations.extend(

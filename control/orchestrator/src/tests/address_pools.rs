@@ -25,6 +25,7 @@ proptest! {
     fn exhausted_pools_reuse_freed_subnets(bits in 24u32..28, more in 0u32..3, removed in any::<prop::sample::Index>()) {
         let pools = ["172.20.4.0", "10.9.0.0"].map(|start| format!("{start}/{bits}"));
         let mut world = World::with_cluster(Cluster {
+ level: LEVEL,
             default_address_pools: pools.to_vec(),
             subnet_size: bits + more,
             ..Default::default()

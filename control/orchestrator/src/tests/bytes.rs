@@ -21,10 +21,20 @@ fn service_spec(name: &str, replicas: u64) -> ServiceSpec {
     spec
 }
 
+/// A swarm with the worker `n1`. It has no feature level, so that a new level changes none of these bytes.
+fn with_worker() -> World {
+    let mut world = World::at_level(0);
+    let node = Node {
+        max_level: 0,
+        ..node("n1")
+    };
+    world.apply(Change::CreateNode(CreateNode { node }));
+    world
+}
+
 /// A small swarm that has every kind of record.
 fn swarm() -> World {
-    let mut world = World::new();
-    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut world = with_worker();
     let spec = NetworkSpec {
         name: "app".into(),
         attachable: true,
@@ -78,8 +88,7 @@ fn command_bytes() {
 
 #[test]
 fn floating_ip_bytes() {
-    let mut world = World::new();
-    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut world = with_worker();
     let start = world.log.len();
     let id = || "a1".to_string();
     let mut spec = FloatingIpSpec {
@@ -124,8 +133,7 @@ fn floating_ip_bytes() {
 /// Checks the encoding of secrets, configs and a service that uses them.
 #[test]
 fn payload_bytes() {
-    let mut world = World::new();
-    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut world = with_worker();
     let start = world.log.len();
     let create = |kind: SecretOrConfigKind, id: &str| {
         let mut spec = SecretOrConfigSpec {
@@ -259,8 +267,7 @@ fn payload_bytes() {
 /// able to continue the update.
 #[test]
 fn update_bytes() {
-    let mut world = World::new();
-    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut world = with_worker();
     let start = world.log.len();
     let mut spec = service_spec("web", 2);
     let config = UpdateConfig {
@@ -308,8 +315,7 @@ fn update_bytes() {
 /// Checks the encoding of global services and jobs.
 #[test]
 fn mode_bytes() {
-    let mut world = World::new();
-    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut world = with_worker();
     let start = world.log.len();
     let job = ReplicatedJob {
         max_concurrent: 1,
@@ -347,8 +353,7 @@ fn mode_bytes() {
 /// Checks the encoding of a service with a schedule, including its runs.
 #[test]
 fn cron_bytes() {
-    let mut world = World::new();
-    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    let mut world = with_worker();
     let start = world.log.len();
     let mut spec = service_spec("dump", 0);
     spec.labels

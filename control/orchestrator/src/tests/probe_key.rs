@@ -18,6 +18,7 @@ struct KeyRotation {
 impl KeyRotation {
     fn new() -> KeyRotation {
         let mut world = World::with_cluster(Cluster {
+            level: LEVEL,
             probe_key: vec![0; 32],
             ..Default::default()
         });

@@ -36,13 +36,13 @@ fn retry_returns_cached_response_without_reapplying() {
     let again = create(&world, "app", ticket(1, 1));
     let another = create(&world, "app", ticket(2, 1));
     let index = world.state.index;
-    let first = world.state.apply(index + 1, &again);
+    let first = world.apply_entry(index + 1, &again);
     assert_eq!(first.rejection, None);
     // A leader that was restored from a snapshot gives the same response.
     world.state = decode(&encode(&world.state)).unwrap();
-    assert_eq!(world.state.apply(index + 2, &again), first);
+    assert_eq!(world.apply_entry(index + 2, &again), first);
     assert_eq!(world.state.index, index + 2);
-    let refused = world.state.apply(index + 3, &another).rejection;
+    let refused = world.apply_entry(index + 3, &another).rejection;
     assert_eq!(refused.unwrap().code(), Code::AlreadyExists);
 }
 
@@ -51,7 +51,7 @@ fn response_is_cached_while_proposer_waits() {
     let mut world = World::new();
     let slow = create(&world, "slow", ticket(1, 1));
     let mut index = world.state.index + 1;
-    let first = world.state.apply(index, &slow);
+    let first = world.apply_entry(index, &slow);
     // Another proposer sends thousands of commands, and its clock is years ahead.
     for number in 2..5000 {
         index += 1;
@@ -62,16 +62,16 @@ fn response_is_cached_while_proposer_waits() {
         };
         let mut other = create(&world, "slow", ticket);
         other.now += i64::MAX / 8;
-        world.state.apply(index, &other);
+        world.apply_entry(index, &other);
     }
-    assert_eq!(world.state.apply(index + 1, &slow), first);
+    assert_eq!(world.apply_entry(index + 1, &slow), first);
     // The first proposer has now received its response, and acknowledges it in its next command.
     world
         .state
         .apply(index + 2, &create(&world, "next", ticket(5000, 5000)));
     let remove = Change::RemoveNetwork(RemoveNetwork { id: "slow".into() });
     assert_eq!(world.apply(remove).rejection, None);
-    let late = world.state.apply(world.state.index + 1, &slow);
+    let late = world.apply_entry(world.state.index + 1, &slow);
     assert_eq!(late.rejection.unwrap().code(), Code::Unavailable);
     assert!(
         !world.state.networks.contains_key("slow"),
@@ -93,7 +93,7 @@ fn evicts_least_recently_active_proposer() {
             first_pending: 1,
         };
         let command = create(&world, "app", ticket);
-        world.state.apply(world.state.index + 1, &command);
+        world.apply_entry(world.state.index + 1, &command);
     }
     let known = world.state.responses.records().len();
     assert!((100..1000).contains(&known), "{known}");

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::catalog::Followers;
+use super::recorded::recorder;
 use crate::assign::assign;
 use crate::check;
 use crate::plan::{Plan, PlanTime, SkipCache, plan};
@@ -17,6 +18,8 @@ use crate::task_failures::FailureTracker;
 
 /// A test fails if the planners have not settled after this many rounds.
 pub const MAX_ROUNDS: usize = 60;
+/// The feature level of a new swarm.
+pub const LEVEL: u32 = feature_level::LATEST;
 const START: Timestamp = 1_000 * SECOND;
 
 #[derive(Clone)]
@@ -37,7 +40,15 @@ impl World {
     /// A swarm with one manager, `m1`. The manager is drained, so that tasks run only on the nodes that a
     /// script adds.
     pub fn new() -> World {
-        World::with_cluster(Cluster::default())
+        World::at_level(LEVEL)
+    }
+
+    /// Like [`World::new`], but at this feature level. The manager supports no higher one.
+    pub fn at_level(level: u32) -> World {
+        World::with_cluster(Cluster {
+            level,
+            ..Cluster::default()
+        })
     }
 
     /// Like [`World::new`], but with the given cluster record.
@@ -54,6 +65,7 @@ impl World {
         };
         let mut node = node("m1");
         node.spec.role = Role::Manager.into();
+        node.max_level = cluster.level;
         node.manager_address = "m1:2377".to_string();
         node.spec.availability = Availability::Drain.into();
         let init = InitCluster {
@@ -89,9 +101,14 @@ impl World {
                 first_pending: index,
             }),
         };
-        let applied = self.state.apply(index, &command);
+        let applied = self.apply_entry(index, &command);
         self.log.push((index, command));
         applied
+    }
+
+    /// Applies an entry of the Raft log, without a check.
+    pub fn apply_entry(&mut self, index: u64, command: &Command) -> Applied {
+        recorder::apply(&mut self.state, index, command)
     }
 
     /// The states before and after each command since `start`.
@@ -299,6 +316,7 @@ pub fn node(id: &str) -> Node {
     Node {
         id: id.into(),
         state: NodeState::Ready.into(),
+        max_level: LEVEL,
         description: Some(NodeDescription {
             hostname: id.to_string(),
             nano_cpus: 2 * SECOND,
