@@ -5,15 +5,16 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::constraint;
 use skep_orchestrator::placement_labels::AFFINITY_LABEL;
 use skep_orchestrator::state::{ClusterState, is_job, replicas_of};
 use skep_orchestrator::volume_data::bind_mounts::is_within;
+use skep_orchestrator::{constraint, gateway, labels};
 
 use super::service_groups::groups;
 use super::swarmkit::OldTask;
 
-/// If this label of a service is `false`, the service stops in Docker Swarm before it starts in Skep.
+/// If this label of a service is `false`, the service stops in Docker Swarm before it starts in Skep. `true` lets
+/// a service without data run in both, even if it looks like a scheduler.
 pub const OVERLAP_LABEL: &str = "skep.migrate.overlap";
 
 pub fn is_global(spec: &ServiceSpec) -> bool {
@@ -103,11 +104,47 @@ pub fn is_disabled(spec: &ServiceSpec, label: &str) -> bool {
     spec.labels.get(label).is_some_and(|value| value == "false")
 }
 
+/// Whether the service's tasks can leave data in a mount.
+pub fn has_data(spec: &ServiceSpec) -> bool {
+    let mut mounts = spec.task.container.mounts.iter();
+    mounts.any(|mount| holds_data(spec, mount))
+}
+
 /// Whether the service may run in both swarms at the same time.
 pub fn may_overlap(spec: &ServiceSpec) -> bool {
-    let mounts = &spec.task.container.mounts;
-    let has_data = mounts.iter().any(|mount| holds_data(spec, mount));
-    !has_data && !is_disabled(spec, OVERLAP_LABEL)
+    !has_data(spec) && !must_run_once(spec)
+}
+
+/// Whether two tasks of the service could do the same work twice. Without the label, that is assumed of a
+/// service that never has two tasks in Docker Swarm, and that no client reaches from outside.
+pub fn must_run_once(spec: &ServiceSpec) -> bool {
+    let starts_first = spec
+        .update
+        .is_some_and(|update| update.order() == UpdateOrder::StartFirst);
+    let has_port = spec
+        .endpoint
+        .as_ref()
+        .is_some_and(|endpoint| !endpoint.ports.is_empty());
+    let is_lone = replicas_of(spec) == 1 && !starts_first && !has_port && !has_route(spec);
+    labels::flag(&spec.labels, OVERLAP_LABEL).map_or(is_lone, |may_overlap| !may_overlap)
+}
+
+/// Whether the service asks for requests from the gateway, Traefik, caddy-docker-proxy or nginx-proxy.
+fn has_route(spec: &ServiceSpec) -> bool {
+    let container = &spec.task.container;
+    let has_proxy_label = |labels: &Labels| {
+        let is_for_traefik = |key: &str| key.starts_with("traefik.") && key.ends_with(".rule");
+        let is_for_caddy = |key: &str| key.starts_with("caddy") && key.ends_with(".reverse_proxy");
+        let has_rule = labels.keys().any(|key| is_for_traefik(key) || is_for_caddy(key));
+        gateway::is_exposed(labels, false)
+            || has_rule && labels::flag(labels, "traefik.enable") != Some(false)
+    };
+    has_proxy_label(&spec.labels)
+        || has_proxy_label(&container.labels)
+        || container
+            .env
+            .iter()
+            .any(|entry| entry.starts_with("VIRTUAL_HOST="))
 }
 
 /// Returns the ids of the services that run in both swarms throughout the migration. Each task runs in the
@@ -127,10 +164,10 @@ pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<ServiceId> {
 /// swarm, and `tasks` are its old tasks.
 pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<NodeId> {
     let spec = &service.spec;
-    let has_data = has_host_data(spec);
+    let is_bound = has_host_data(spec);
     let running = tasks
         .iter()
-        .filter(|task| has_data && task.service_id == service.id && task.is_desired() && !is_job(spec));
+        .filter(|task| is_bound && task.service_id == service.id && task.is_desired() && !is_job(spec));
     // A pin ties a task to its old node. Pins do not matter for a global service, whose tasks migrate with
     // their hosts. Nor do they matter for a service without replicas, which starts no tasks.
     let starts_pinned = !is_global(spec) && (is_job(spec) || replicas_of(spec) > 0);

@@ -57,7 +57,7 @@ use crate::core::import::{ImportError, name_collisions};
 use crate::core::multi_host_steps::Step;
 use crate::core::plan_output;
 use crate::core::service_groups::Group;
-use crate::core::service_requirements::may_overlap;
+use crate::core::service_requirements::has_data;
 use crate::core::swarmkit::{OldSwarm, OldTask};
 
 /// Prevents two commands from coordinating the same migration.
@@ -332,7 +332,7 @@ fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &BTreeSet<NodeId>
         let has_no_data = old
             .services
             .iter()
-            .any(|service| service.id == *id && may_overlap(&service.spec));
+            .any(|service| service.id == *id && !has_data(&service.spec));
         has_no_data || observed.docker.backup.state.services.contains_key(id)
     };
     let runs_on_hosts =

@@ -19,7 +19,8 @@ fn ids<'a, Id: From<&'a str> + Ord>(text: &'a str) -> BTreeSet<Id> {
 }
 
 /// A swarm of the managers `m1` and `m2` and the workers `w1` to `w3`. A service is `NAME WORD...`. A word is
-/// `global`, `nfs`, `stack:NAME`, `bind:PATH`, `data:HOST`, `mesh:PORT`, `host:PORT`, or else a constraint.
+/// `global`, `nfs`, `stack:NAME`, `bind:PATH`, `data:HOST`, `mesh:PORT`, `host:PORT`, `replicas:N`,
+/// `start-first`, `label:KEY=VALUE`, `env:ENTRY`, or else a constraint.
 fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
     let mut state = ClusterState::default();
     let mut tasks = Vec::new();
@@ -54,6 +55,19 @@ fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
         for word in words {
             match word.split_once(':').unwrap_or((word, "")) {
                 ("global", _) => spec.mode = Some(ServiceMode::Global(Default::default())),
+                ("replicas", count) => {
+                    let replicas = count.parse().ok();
+                    spec.mode = Some(ServiceMode::Replicated(ReplicatedMode { replicas }));
+                }
+                ("start-first", _) => {
+                    spec.update.get_or_insert_default().order = UpdateOrder::StartFirst.into()
+                }
+                ("label", label) => spec.labels.extend(
+                    label
+                        .split_once('=')
+                        .map(|(key, value)| (key.into(), value.into())),
+                ),
+                ("env", entry) => spec.task.container.env.push(entry.into()),
                 ("stack", name) => drop(
                     spec.labels
                         .insert("com.docker.stack.namespace".into(), name.into()),
@@ -92,6 +106,9 @@ fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
                     .push(word.into()),
             }
         }
+        if !service.ports.is_empty() {
+            service.spec.endpoint.get_or_insert_default().ports = service.ports.clone();
+        }
         state.services.insert(id.into(), Arc::new(service));
     }
     (state, tasks)
@@ -120,13 +137,50 @@ fn steps(services: &[&str], first: Option<&str>) -> String {
 
 #[test]
 fn workers_go_first_and_services_without_data_do_not_pause() {
-    let services = ["web", "db data:w2", "files nfs", "agent global bind:/var/run"];
+    let services = [
+        "web mesh:80",
+        "db data:w2",
+        "files nfs",
+        "agent global bind:/var/run",
+    ];
     assert_eq!(steps(&services, None), "[w1] [w2]db [w3] ~web []files [m2] [m1]");
     assert_eq!(
         steps(&services, Some("w2")),
         "[w2]db [w1] [w3] ~web []files [m2] [m1]"
     );
     assert_eq!(steps(&services, Some("m1")), "[m1 m2 w1 w2 w3]db,files,web");
+}
+
+#[test]
+fn a_lone_scheduler_never_runs_in_both_swarms() {
+    for (words, overlaps) in [
+        ("replicas:1", false),
+        ("label:traefik.enable=false", false),
+        (
+            "label:traefik.enable=false label:traefik.http.routers.a.rule=x",
+            false,
+        ),
+        ("mesh:80 label:skep.migrate.overlap=false", false),
+        ("nfs label:skep.migrate.overlap=true", false),
+        ("label:skep.migrate.overlap=true", true),
+        ("replicas:0", true),
+        ("replicas:2", true),
+        ("start-first", true),
+        ("mesh:80", true),
+        ("host:80", true),
+        ("label:skep.http.host=example.com", true),
+        ("label:traefik.enable=true", true),
+        ("label:traefik.tcp.routers.a.rule=x", true),
+        ("label:traefik.frontend.rule=x", true),
+        ("label:caddy_0.reverse_proxy=x", true),
+        ("env:VIRTUAL_HOST=example.com", true),
+    ] {
+        let step = if overlaps { "~app" } else { "[]app" };
+        let expected = format!("[w1] [w2] [w3] {step} [m2] [m1]");
+        assert_eq!(steps(&[&format!("app {words}")], None), expected, "{words}");
+    }
+    let stack = ["beat stack:s", "web stack:s mesh:80"];
+    assert_eq!(steps(&stack, None), "[w1] [w2] [w3] []beat,web [m2] [m1]");
 }
 
 #[test]
@@ -150,7 +204,7 @@ fn hosts_with_the_data_of_one_group_move_together() {
 #[test]
 fn a_service_moves_before_its_last_host_does() {
     assert_eq!(
-        steps(&["admin node.role==manager"], None),
+        steps(&["admin mesh:80 node.role==manager"], None),
         "[w1] [w2] [w3] [m2] ~admin [m1]"
     );
     assert_eq!(steps(&["one node.id==w1"], None), "[w1]one [w2] [w3] [m2] [m1]");

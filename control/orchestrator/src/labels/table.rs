@@ -126,7 +126,7 @@ pub const LABELS: &[Label] = &[
         "How many runs are remembered"),
     label("skep.cron.swarm-cronjob", &[Swarm], Keyword, &["true"], "not set",
         "Skep obeys the labels of swarm-cronjob. Set by `skep cron swarm-cronjob on`"),
-    label("skep.migrate.overlap", &[Service], Bool, &[], "`true`",
+    label("skep.migrate.overlap", &[Service], Bool, &[], "`false` for one `stop-first` replica without a port or a route, else `true`",
         "The service may run in both swarms for a moment [during a migration](../guides/migrate-from-swarm.md)"),
     label("skep.migrate.forward-ports", &[Service], Bool, &[], "`true`",
         "[During a migration](migration.md#port-forwarding), hosts of the other swarm serve the ports too"),

@@ -14,7 +14,7 @@ use crate::core::forwarded_ports::plan_notes;
 use crate::core::multi_host_steps::{MigrationState, Step};
 use crate::core::plan_output;
 use crate::core::service_groups::{Group, groups};
-use crate::core::service_requirements::in_both_swarms;
+use crate::core::service_requirements::{OVERLAP_LABEL, has_data, in_both_swarms, must_run_once};
 use crate::core::service_routing::not_running;
 use crate::engine::docker_daemon::saved_swarm_dir;
 use crate::engine::status::{HostPlacement, HostSwarm, Placement, section};
@@ -99,9 +99,32 @@ pub fn step(migration: &MigrationState, step: &Step, measured: Option<&Measureme
         };
         let time =
             measured.map(|measured| format!(" for {}", estimate_pause(migration, hosts, group, measured)));
-        format!("\n  {} pauses{}{data}", group.title(), time.unwrap_or_default())
+        let reason = overlap_note(migration, group)
+            .filter(|_| hosts.is_empty())
+            .unwrap_or_default();
+        format!(
+            "\n  {} pauses{}{data}{reason}",
+            group.title(),
+            time.unwrap_or_default()
+        )
     };
     head + &String::from_iter(groups.iter().map(line))
+}
+
+/// Names the services that keep a group without data from running in both swarms.
+fn overlap_note(migration: &MigrationState, group: &Group) -> Option<String> {
+    let specs = || migration.services(group).map(|service| &service.spec);
+    let names = Vec::from_iter(
+        specs()
+            .filter(|spec| must_run_once(spec))
+            .map(|spec| spec.name.as_str()),
+    );
+    (!names.is_empty() && !specs().any(has_data)).then(|| {
+        let names = names.join(", ");
+        format!(
+            ", so as not to run {names} twice; if that would do no harm, set the label {OVERLAP_LABEL}=true"
+        )
+    })
 }
 
 /// Estimates a group's downtime. It depends on the group's own containers, and on all containers of the
