@@ -29,6 +29,7 @@ mod databases;
 mod events;
 mod exited_containers;
 pub mod gwbridge;
+pub mod image_origin;
 pub mod image_pull;
 mod info;
 pub mod masquerade;

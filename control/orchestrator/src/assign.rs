@@ -11,6 +11,7 @@
 
 mod dns_names;
 pub(crate) mod endpoints;
+mod first_tasks;
 pub mod incremental_cache;
 mod invalidation;
 pub mod node_view;
@@ -410,6 +411,7 @@ fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<TaskId
         needs_newest_image: service.is_some_and(|service| needs_newest_image(service, task)),
         is_volume_shared: service.is_some_and(|service| records::duplicates::is_shared(&service.spec)),
         is_slot_running_elsewhere: overlaps::is_slot_running_elsewhere(state, task),
+        is_first: service.is_some_and(|service| first_tasks::is_first(service, task)),
         generic: task.generic.clone(),
         workload: service.map(|service| default_egress::local_workload(state, &service.spec)),
         default_log_driver: task.default_log_driver.clone(),

@@ -17,6 +17,7 @@ mod engine_outage;
 mod explanations;
 mod extreme_values;
 mod feature_level;
+mod first_tasks;
 mod floating_ip;
 mod gateway;
 mod golden;

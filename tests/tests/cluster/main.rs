@@ -9,6 +9,7 @@ mod alerts;
 mod autolock_quorum;
 mod baseline;
 mod basics;
+mod cached_images;
 mod cloud;
 mod connectivity;
 mod docker_socket;
@@ -77,6 +78,7 @@ fn main() -> ExitCode {
                 advice::TESTS,
                 alert_rules::WITHOUT_CLUSTER,
                 baseline::TESTS,
+                cached_images::TESTS,
                 doctor::ON_OWN_NODE,
                 node_lifecycle::TESTS,
                 migrate_rescue::TESTS,

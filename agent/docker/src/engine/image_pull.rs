@@ -12,6 +12,7 @@ use bollard::auth::DockerCredentials;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures_util::StreamExt;
 
+use super::image_origin::{Origin, origin};
 use super::{Engine, EngineError, INSPECT_TIMEOUT, engine_error, if_exists, with_timeout};
 
 /// Whether the name identifies the image's content, by digest or image id.
@@ -21,6 +22,11 @@ pub fn is_pinned(image: &str) -> bool {
 
 impl Engine {
     pub async fn has_image(&self, image: &str) -> Result<bool, EngineError> {
+        Ok(self.image_origin(image).await?.is_some())
+    }
+
+    /// Returns `None` if the node does not have the image.
+    pub async fn image_origin(&self, image: &str) -> Result<Option<Origin>, EngineError> {
         let docker = self.client("inspect image", image)?;
         let inspected = with_timeout(
             "inspect image",
@@ -29,7 +35,7 @@ impl Engine {
             docker.inspect_image(image),
         )
         .await;
-        Ok(if_exists(inspected)?.is_some())
+        Ok(if_exists(inspected)?.map(|inspected| origin(image, &inspected)))
     }
 
     /// Pulls an image. `auth` is the service's `X-Registry-Auth`. `idle_timeout` is the max time without a

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use skep_host::error_format::chain;
 use tokio::time::Instant;
 
+use super::image_origin::Origin;
 use super::{Engine, EngineError};
 
 /// Idle timeout of a pull that the task needs in order to run. It doubles with each retry, because a pull
@@ -53,7 +54,7 @@ impl<K: Eq + Hash, T: Clone> SharedCalls<K, T> {
 pub enum Purpose {
     /// The node has no image of that name.
     Missing,
-    /// The node has an image of that name, and an update asks for the newest one.
+    /// The node has an image of that name, and an update or a new service asks for the newest one.
     Update,
     /// The node has an image of that name, which is good enough.
     Refresh,
@@ -67,7 +68,7 @@ pub struct Pulls {
     refresh_idle_timeout: Duration,
     refresh_backoff: Duration,
     pulls: SharedCalls<Key, ()>,
-    inspections: SharedCalls<String, bool>,
+    inspections: SharedCalls<String, Option<Origin>>,
     timed_out: Arc<Mutex<HashMap<String, Instant>>>,
     /// The next idle timeout of each missing image whose last pull has timed out.
     idle_timeouts: Arc<Mutex<HashMap<String, Duration>>>,
@@ -87,15 +88,19 @@ impl Default for Pulls {
 }
 
 impl Pulls {
-    /// Like [`Engine::has_image`], but joins an inspection that is in flight. With containerd's image store, each
+    /// Like [`Engine::image_origin`], but joins an inspection that is in flight. With containerd's image store, each
     /// one costs the Engine tens of milliseconds of CPU time.
     ///
     /// # Errors
     /// Returns the inspection's [`EngineError`].
-    pub async fn has_image(&self, engine: &Engine, image: &str) -> Result<bool, Arc<EngineError>> {
+    pub async fn image_origin(
+        &self,
+        engine: &Engine,
+        image: &str,
+    ) -> Result<Option<Origin>, Arc<EngineError>> {
         let inspect = |image: &String| {
             let (engine, image) = (engine.clone(), image.clone());
-            async move { engine.has_image(&image).await.map_err(Arc::new) }.boxed()
+            async move { engine.image_origin(&image).await.map_err(Arc::new) }.boxed()
         };
         self.inspections.join(image.to_string(), inspect).await
     }
@@ -104,7 +109,8 @@ impl Pulls {
     /// dropped.
     ///
     /// # Errors
-    /// Returns the pull's [`EngineError`]. Layers that were already pulled are kept.
+    /// Returns the pull's [`EngineError`]. Layers that were already pulled are kept. A skipped pull fails with
+    /// the timeout that caused the skip.
     pub async fn pull(
         &self,
         engine: &Engine,
@@ -114,7 +120,11 @@ impl Pulls {
     ) -> Result<(), Arc<EngineError>> {
         if purpose == Purpose::Refresh && self.is_backing_off(image) {
             tracing::debug!(image, "skipping the pull: the registry timed out recently");
-            return Ok(());
+            return Err(Arc::new(EngineError::Timeout {
+                operation: "pull",
+                object: image.to_string(),
+                seconds: self.refresh_idle_timeout.as_secs(),
+            }));
         }
         let key = (image.to_string(), auth.map(str::to_string), purpose);
         let start = |key: &Key| self.start(engine.clone(), key.clone());
@@ -217,10 +227,7 @@ mod tests {
                 ..Pulls::default()
             };
             assert!(pulls.pull(&engine, "web", None, Purpose::Refresh).await.is_err());
-            assert_eq!(
-                pulls.pull(&engine, "web", None, Purpose::Refresh).await.is_ok(),
-                backoff > Duration::ZERO
-            );
+            assert!(pulls.pull(&engine, "web", None, Purpose::Refresh).await.is_err());
             assert_eq!(requests.load(Ordering::Relaxed), total);
         }
     }

@@ -50,6 +50,10 @@ pub struct TaskAssignment {
     /// Whether the task has yet to start, and an older task of its slot still runs on another node. Both have mounts.
     #[prost(bool, tag = "51")]
     pub is_slot_running_elsewhere: bool,
+    /// Whether the task starts a service that had no tasks. It waits for a slow registry too, but only if the
+    /// node's image came from there.
+    #[prost(bool, tag = "80")]
+    pub is_first: bool,
     /// The node's host name, for templates.
     #[prost(string, tag = "11")]
     pub node_hostname: String,

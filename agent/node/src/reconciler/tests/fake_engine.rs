@@ -27,6 +27,8 @@ use tokio::sync::mpsc;
 use crate::reconciler::worker::start_container::ADDRESS_IN_USE;
 
 pub const MISSING_IMAGE: &str = "missing";
+/// The only image that came from a registry.
+pub const PULLED_IMAGE: &str = "pulled";
 /// No process has this id.
 const UNUSED_PID: u32 = 1 << 30;
 
@@ -178,6 +180,7 @@ impl Script {
             ["events"] => self.event_stream(),
             ["images", "json"] => reply(200, json!([])),
             ["images", MISSING_IMAGE, "json"] => reply(404, json!({"message": "No such image"})),
+            ["images", PULLED_IMAGE, "json"] => reply(200, json!({"RepoDigests": ["pulled@sha256:00"]})),
             ["images", "create"] => reply(404, json!({"message": "pull access denied"})),
             ["containers", "json"] => reply(200, self.states.iter().map(row).collect()),
             ["containers", "create"] => {

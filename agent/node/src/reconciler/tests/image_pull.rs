@@ -2,7 +2,7 @@
 
 use skep_model::PeerAssignment;
 
-use super::fake_engine::MISSING_IMAGE;
+use super::fake_engine::{MISSING_IMAGE, PULLED_IMAGE};
 use super::*;
 
 const PULL: &str = "POST /images/create";
@@ -137,4 +137,43 @@ async fn an_update_waits_a_minute_for_the_registry_and_reports_a_fallback() {
     node.reaches("updated", TaskState::Preparing, SETTLE_TIME).await;
     let status = node.reaches("updated", Running, SEVERAL_CHECKS).await;
     assert!(status.err.starts_with("uses the cached image"), "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_task_waits_only_for_the_registry_that_its_image_came_from() {
+    let node = Node::start(&[]);
+    node.engine.script().held.insert(PULL.into());
+    for (id, image) in [("loaded", "local"), ("first", PULLED_IMAGE)] {
+        assign_image(&node, id, image);
+        node.edit(id, |task| task.is_first = true);
+    }
+    assert_eq!(node.reaches("loaded", Running, SHORT_TIMEOUT * 2).await.err, "");
+    sleep(SEVERAL_CHECKS).await;
+    node.reaches("first", TaskState::Preparing, SETTLE_TIME).await;
+    assert_eq!(
+        node.reaches("first", Running, SEVERAL_CHECKS).await.err,
+        "uses the cached image: the pull of pulled:latest made no progress for 60 s"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_fallback_to_an_image_from_a_registry_is_reported() {
+    let node = Node::start(&[]);
+    for (id, is_update) in [("updated", true), ("restarted", false)] {
+        assign_image(&node, id, PULLED_IMAGE);
+        node.edit(id, |task| task.needs_newest_image = is_update);
+        assert_eq!(
+            node.reaches(id, Running, SHORT_TIMEOUT).await.err,
+            "uses the cached image: cannot pull pulled:latest (pull access denied)"
+        );
+    }
+    node.engine.script().held.insert(PULL.into());
+    for (id, timeout) in [("timed-out", SHORT_TIMEOUT * 2), ("skipped", SHORT_TIMEOUT)] {
+        assign_image(&node, id, PULLED_IMAGE);
+        assert_eq!(
+            node.reaches(id, Running, timeout).await.err,
+            "uses the cached image: the pull of pulled:latest made no progress for 5 s"
+        );
+    }
+    assert_eq!(node.engine.count(PULL), 3);
 }

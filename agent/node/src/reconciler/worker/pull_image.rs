@@ -1,6 +1,7 @@
 //! Gets a task's image from a registry or from another node, or builds it if it is built in. Decides when to
 //! pull an image again, and when a failed pull rejects the task ("No such image").
 
+use skep_docker::engine::image_origin::Origin;
 use skep_docker::engine::shared_pulls::{Purpose, REFRESH_IDLE_TIMEOUT};
 use skep_docker::engine::{EngineError, builtin_images, image_pull};
 use skep_host::error_format::chain;
@@ -11,14 +12,16 @@ use super::{Outcome, Worker, reject_or_retry, rejected_for, retry};
 
 impl Worker {
     /// Pulls the task's image. A failed pull is an error only if the node has no copy of the image. The pull
-    /// is cancelled if the task is no longer desired. Returns a warning if an update falls back to that copy.
+    /// is cancelled if the task is no longer desired. Returns a warning if the task falls back to that copy,
+    /// and a registry may have a newer one.
     pub(super) async fn fetch_image(&self, task: &TaskAssignment) -> Result<Option<String>, Outcome> {
         let spec = &task.spec.container;
-        let present = self
+        let origin = self
             .pulls
-            .has_image(&self.engine, spec.engine_image())
+            .image_origin(&self.engine, spec.engine_image())
             .await
             .map_err(reject_or_retry)?;
+        let present = origin.is_some();
         if present && (spec.local_image.is_some() || image_pull::is_pinned(&spec.image)) {
             return Ok(None);
         }
@@ -37,7 +40,11 @@ impl Worker {
             return self.ensure_builtin_image(&spec.image).await.map(|()| None);
         }
         let auth = spec.registry_auth.as_deref();
-        let purpose = match (present, task.needs_newest_image) {
+        let is_from_registry = origin == Some(Origin::Registry);
+        let purpose = match (
+            present,
+            task.needs_newest_image || task.is_first && is_from_registry,
+        ) {
             (false, _) => Purpose::Missing,
             (true, true) => Purpose::Update,
             (true, false) => Purpose::Refresh,
@@ -48,10 +55,13 @@ impl Worker {
             () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
         };
         let name = image_pull::with_tag(&spec.image);
-        // An image that is in no registry is refused at once. On an offline host, a short name is the only sign.
-        let is_local = |error: &EngineError| {
+        // An image that was built or loaded here may be in a registry too. If it is not, the pull is refused at
+        // once. On an offline host, a short name is the only sign.
+        let is_in_no_registry = |error: &EngineError| {
             error.status() == Some(404) || !name.contains('/') && start.elapsed() < REFRESH_IDLE_TIMEOUT
         };
+        let may_be_outdated =
+            |error: &EngineError| is_from_registry || purpose == Purpose::Update && !is_in_no_registry(error);
         match pulled.as_ref().map_err(AsRef::as_ref) {
             Err(EngineError::Refused { message, .. }) if !present => {
                 let err = format!("No such image: {name} ({message})");
@@ -61,11 +71,11 @@ impl Worker {
                 reason: format!("the pull of {name} made no progress for {seconds} s"),
             }),
             Err(error) if !present => Err(retry(error)),
-            Err(EngineError::Timeout { seconds, .. }) if purpose == Purpose::Update => Ok(Some(format!(
+            Err(error @ EngineError::Unreachable { .. }) if purpose == Purpose::Update => Err(retry(error)),
+            Err(error @ EngineError::Timeout { seconds, .. }) if may_be_outdated(error) => Ok(Some(format!(
                 "uses the cached image: the pull of {name} made no progress for {seconds} s"
             ))),
-            Err(error @ EngineError::Unreachable { .. }) if purpose == Purpose::Update => Err(retry(error)),
-            Err(error) if purpose == Purpose::Update && !is_local(error) => Ok(Some(format!(
+            Err(error) if may_be_outdated(error) => Ok(Some(format!(
                 "uses the cached image: cannot pull {name} ({error})"
             ))),
             _ => Ok(None),
