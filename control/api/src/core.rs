@@ -33,4 +33,5 @@ pub(crate) mod time;
 pub(crate) mod unsupported;
 pub(crate) mod version;
 pub(crate) mod versioned_options;
+pub(crate) mod volume_prune;
 pub(crate) mod volume_rows;

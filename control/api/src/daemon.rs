@@ -223,6 +223,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn report_removed_volume(&self, _marker: VolumeMarker) -> Result<(), ApiError> {
         Ok(())
     }
+    /// Asks the managers which of this node's volumes in `names` a service names.
+    async fn filter_service_volumes(&self, _names: &[String]) -> Result<Vec<String>, ApiError> {
+        Err(page_not_found())
+    }
     /// The findings and facts that `skep doctor` needs from the agent.
     async fn agent_report(&self) -> Result<AgentReport, ApiError> {
         Err(page_not_found())

@@ -45,6 +45,7 @@ mod volume_duplicates;
 mod volume_findings;
 mod volume_model;
 mod volume_moves;
+mod volume_prune;
 mod volume_readers;
 mod volume_records;
 mod volume_removal;

@@ -12,6 +12,7 @@ mod fixture;
 pub mod newest_data;
 pub mod older_data;
 pub mod one_name;
+pub mod prune;
 pub mod readers;
 mod replication;
 pub mod two_writers;

@@ -267,6 +267,14 @@ impl NodeDaemon for Daemon {
         Ok(())
     }
 
+    async fn filter_service_volumes(&self, names: &[String]) -> Result<Vec<String>, ApiError> {
+        let channels = self.channels();
+        let channels =
+            channels.ok_or_else(|| errors::error(503, "this node's swarm is locked, or has not started"))?;
+        let named = channels.client.filter_service_volumes(names).await;
+        named.map_err(|error| errors::error(503, chain(&error)))
+    }
+
     async fn agent_report(&self) -> Result<AgentReport, ApiError> {
         Ok(status_endpoints::agent_report(self).await)
     }

@@ -104,6 +104,61 @@ async fn prune_keeps_named_volumes() {
     assert_eq!(server.call("POST", "/volumes/create", Some(cluster)).await.0, 501);
 }
 
+/// With real Engines and a real worker: `tests/tests/cluster/volumes/prune.rs`.
+#[tokio::test]
+async fn prune_spares_the_volumes_of_services() {
+    let server = manager().await;
+    let (rescued, anonymous) = ("0a".repeat(32), "0b".repeat(32));
+    let mount = |name: &str| json!({"Type": "volume", "Source": name, "Target": format!("/{name}")});
+    let container = json!({"Image": "example.com/db", "Mounts": [mount("db"), mount(&rescued)]});
+    let mode = json!({"Replicated": {"Replicas": 0}});
+    let spec = json!({"Name": "db", "Mode": mode, "TaskTemplate": {"ContainerSpec": container}});
+    server.service(spec).await;
+    let volumes = json!([
+        {"Name": rescued, "Driver": "local"},
+        {"Name": anonymous, "Driver": "local"},
+        {"Name": "db", "Driver": "local", "Labels": {"tier": "x"}},
+        {"Name": "labelled", "Driver": "local", "Labels": {"tier": "x"}},
+        {"Name": "nfs", "Driver": "local", "Options": {"type": "nfs"}},
+        {"Name": "plugin", "Driver": "rclone"},
+    ]);
+    for volume in volumes.as_array().unwrap() {
+        let request = format!("DELETE /volumes/{}", volume["Name"].as_str().unwrap());
+        server.engine.respond_with(&request, 204, Value::Null);
+    }
+    server
+        .engine
+        .respond_with("GET /volumes", 200, json!({"Volumes": volumes}));
+    let prune = async |version: &str, selected: Value| {
+        let path = format!("/{version}/volumes/prune?filters={}", filters(&selected));
+        let (status, response) = server.call("POST", &path, None).await;
+        (status, response["VolumesDeleted"].clone())
+    };
+    for (version, selected, expected) in [
+        ("v1.44", json!({}), json!([anonymous])),
+        ("v1.41", json!({}), json!([anonymous, "labelled"])),
+        ("v1.44", json!({"all": ["true"]}), json!([anonymous, "labelled"])),
+        (
+            "v1.44",
+            json!({"all": ["1"], "label": ["tier=x"]}),
+            json!(["labelled"]),
+        ),
+        ("v1.41", json!({"label!": ["tier"]}), json!([anonymous])),
+    ] {
+        assert_eq!(prune(version, selected).await, (200, expected));
+    }
+    assert_eq!(prune("v1.44", json!({"all": ["maybe"]})).await.0, 400);
+    assert_eq!(prune("v1.44", json!({"until": ["1h"]})).await.0, 400);
+
+    // The stub's worker reaches no manager.
+    server.daemon.set(Membership::Worker(DaemonStub::member()));
+    let deletions = || server.engine.requests().concat().matches("DELETE").count();
+    let before = deletions();
+    assert_eq!(prune("v1.41", json!({})).await.0, 503);
+    assert_eq!(deletions(), before);
+    assert_eq!(prune("v1.44", json!({})).await.0, 200);
+}
+
 #[tokio::test]
 async fn networks_are_pruned_by_age() {
     let server = manager().await;

@@ -1,12 +1,13 @@
 //! Implements the gRPC service `Control`. Managers call it to forward writes and reads to the leader, and to
 //! compare their clocks and states. Nodes call it to reserve overlay addresses for standalone containers, to
-//! report on volumes, and to list their local images. Refuses commands that the leader's version of Skep does
-//! not know.
+//! report on volumes, and to ask which images and volumes they must keep. Refuses commands that the leader's
+//! version of Skep does not know.
 
 use prost::Message;
 use skep_model::*;
 use skep_orchestrator::local_image;
 use skep_orchestrator::state::By;
+use skep_orchestrator::volume::named_by_services;
 use tonic::{Request, Response, Status};
 
 use super::ServerState;
@@ -236,6 +237,22 @@ impl Control for ServerState {
         let state = self.group.state().borrow().clone();
         let references = Vec::from_iter(local_image::assigned(&state, &node_id));
         Ok(Response::new(ListImagesResponse { references }))
+    }
+
+    async fn filter_service_volumes(
+        &self,
+        request: Request<VolumeNameList>,
+    ) -> Result<Response<VolumeNameList>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let names = request.into_inner().names;
+        if names.len() > named_by_services::MAX_NAMES {
+            return Err(Status::invalid_argument("too many volumes"));
+        }
+        // Catch up with the leader first, because the node removes the volumes that the response does not list.
+        self.proposer.barrier().await.map_err(to_status)?;
+        let state = self.group.state().borrow().clone();
+        let names = named_by_services::filter(&state, &node_id, names);
+        Ok(Response::new(VolumeNameList { names }))
     }
 
     async fn update_attachment(

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_model::*;
+use skep_orchestrator::volume::named_by_services;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,6 +27,7 @@ use crate::rpc::wire::membership_client::MembershipClient;
 use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
 use crate::rpc::wire::{
     JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk, TunnelRequest,
+    VolumeNameList,
 };
 
 /// Timeout of a call. It equals the time that a manager waits for a new leader.
@@ -310,6 +312,25 @@ impl NodeClient {
             Ok(Some(ControlClient::new(channel).list_images(request).await?))
         });
         Ok(response.await?.into_inner().references)
+    }
+
+    /// Returns those of this node's volumes in `names` that a service names.
+    pub async fn filter_service_volumes(&self, names: &[String]) -> Result<Vec<String>, ClientError> {
+        let mut named = Vec::new();
+        for names in names.chunks(named_by_services::MAX_NAMES) {
+            let request = VolumeNameList {
+                names: names.to_vec(),
+            };
+            let response = self.call(CALL_TIMEOUT, request, |channel, request| async {
+                Ok(Some(
+                    ControlClient::new(channel)
+                        .filter_service_volumes(request)
+                        .await?,
+                ))
+            });
+            named.extend(response.await?.into_inner().names);
+        }
+        Ok(named)
     }
 
     /// Starts a streaming call to the manager at `address`, and wraps it as a byte stream. `id` is sent in
