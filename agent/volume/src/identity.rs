@@ -5,7 +5,8 @@
 //!   them with the managers' record.
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
 //! - `removal.rs` tells the managers of `docker volume rm`. `seen_volumes.rs` tells a volume that was removed
-//!   from one whose disk may not be mounted. `local/last_seen.rs` does so for a volume that is empty.
+//!   from one whose disk may not be mounted. `local/last_seen.rs` does so for a directory that is empty, or has
+//!   older files.
 //! - `names.rs` tells the managers the names of the node's volumes, including those without a record.
 //! - `choose_command.rs` serves `skep volume choose` on a manager.
 
@@ -200,7 +201,9 @@ impl Node {
         if assignment.state() == VolumeState::External && !self.store.may_be_local(name).await? {
             return Ok(VolumeState::External);
         }
-        let mut disk = match crate::local::verify::inspect(&self.store, name).await? {
+        let found = self.store.find(name).await?;
+        let live = found.as_ref().map(|found| found.live.clone());
+        let mut disk = match crate::local::verify::read_state(&self.store, name, found).await {
             Ok(disk) => disk,
             Err(error) => {
                 if assignment.state() != VolumeState::Unreadable {
@@ -209,11 +212,12 @@ impl Node {
                 return Ok(VolumeState::Unreadable);
             }
         };
-        if disk.has_data && disk.was_empty {
-            crate::local::verify::remember(&self.store, name).await?;
-        }
         disk.was_seen = self.seen.lock().contains(&assignment.expected.id);
         let state = verify_on_node::state(assignment, &disk);
+        let should_remember = disk.has_data && (disk.was_empty || state == VolumeState::InPlace);
+        if let Some(live) = live.filter(|_| should_remember && !disk.is_former_dir) {
+            in_place(|| LastSeen::new(&self.store.state_dir).replace(name, &live));
+        }
         if disk.exists && state != VolumeState::Absent {
             self.seen.lock().insert(&assignment.expected.id);
         }

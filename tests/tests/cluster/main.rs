@@ -67,6 +67,7 @@ fn main() -> ExitCode {
                         volumes::two_writers::TESTS,
                         volumes::unmounted::TESTS,
                         volumes::dead_plugin::TESTS,
+                        volumes::new_disk::TESTS,
                         volumes::prune::TESTS,
                     ]
                     .concat(),

@@ -9,6 +9,7 @@ mod backups;
 pub mod dead_plugin;
 pub mod disk_full;
 mod fixture;
+pub mod new_disk;
 pub mod newest_data;
 pub mod older_data;
 pub mod one_name;

@@ -14,6 +14,9 @@ use skep_common::{FileContext, FileError, disk, if_found};
 use skep_model::MoveAssignment;
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
+/// A directory that a blank ext4 disk has.
+pub const LOST_AND_FOUND: &str = "lost+found";
+
 /// Why data is retained.
 #[derive(Clone, Copy, Debug)]
 pub enum RetainReason {
@@ -103,6 +106,14 @@ pub fn exists(path: &Path) -> Result<bool, FileError> {
 pub fn has_data(dir: &Path) -> Result<bool, FileError> {
     let entries = if_found(fs::read_dir(dir)).on_file("list", dir)?;
     Ok(entries.is_some_and(|mut entries| entries.next().is_some()))
+}
+
+/// Whether the directory is missing, or has no more than a blank disk has.
+pub fn is_blank(dir: &Path) -> Result<bool, FileError> {
+    let entries = if_found(fs::read_dir(dir)).on_file("list", dir)?;
+    let is_default =
+        |entry: std::io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND);
+    Ok(entries.is_none_or(|mut entries| entries.all(is_default)))
 }
 
 /// Renames a directory, and syncs the change to disk. Fails unless `to` is missing or empty.

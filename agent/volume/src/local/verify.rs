@@ -16,7 +16,7 @@ use super::marker;
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::local::data_dirs::{Store, VolumeLocation};
-use crate::local::paths::{exists, has_data};
+use crate::local::paths::{exists, is_blank};
 
 /// Reads a volume's state from disk. The outer error comes from Docker, and the inner one from the disk.
 pub async fn inspect(store: &Store, name: &str) -> Result<Result<DiskState, FileError>, VolumeError> {
@@ -42,35 +42,30 @@ pub async fn read_state(
                 ..DiskState::default()
             });
         }
+        let compared = last_seen.compare(&name, &found.live);
         Ok(DiskState {
             is_external: false,
             exists: exists(&found.live)?,
-            has_data: has_data(&found.live)?,
+            has_data: !is_blank(&found.live)?,
             marker: marker::read(&name, &found.live)?,
-            is_other_dir: marker::is_for_other_dir(&name, &found.live)?,
-            was_empty: last_seen.was_empty(&name, &found.live),
+            is_other_dir: compared.is_other_dir || marker::is_for_other_dir(&name, &found.live)?,
+            is_former_dir: compared.is_former_dir,
+            was_empty: compared.was_empty,
             was_seen: false,
         })
     };
     blocking(read).await
 }
 
-/// Stores what the volume's directory looks like now. Only logs a failure to write, because a full state
-/// directory must not block a task.
+/// Stores what the volume's directory looks like now.
 pub async fn remember(store: &Store, name: &str) -> Result<(), VolumeError> {
-    if let Some(found) = store.find(name).await?
-        && let Err(error) = in_place(|| LastSeen::new(&store.state_dir).replace(name, &found.live))
-    {
-        tracing::warn!(
-            volume = name,
-            error = format!("{error:#}"),
-            "cannot store whether a volume is empty"
-        );
+    if let Some(found) = store.find(name).await? {
+        in_place(|| LastSeen::new(&store.state_dir).replace(name, &found.live));
     }
     Ok(())
 }
 
-/// Writes a marker beside the volume's data.
+/// Writes a marker beside the volume's data, and remembers the directory as the right one.
 pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError> {
     let name = marker.name.clone();
     let found = store.find(&name).await?;
@@ -79,7 +74,9 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError
         true => Some(store.engine.info().await?.data_root),
         false => None,
     };
+    let last_seen = LastSeen::new(&store.state_dir);
     let write = move || {
+        last_seen.replace(&name, &found.live);
         data_root.map_or(Ok(()), |root| marker::index_dir(&root, &name))?;
         marker::write(&marker, &found.live)
     };
@@ -122,7 +119,8 @@ async fn checked_marker(
 ) -> Result<VolumeMarker, VolumeError> {
     let name = &expected.name;
     let disk = inspect(store, name).await??;
-    let is_mounted = disk.exists && (disk.has_data || disk.was_empty || !disk.is_other_dir);
+    let is_mounted =
+        disk.exists && !disk.is_former_dir && (disk.has_data || disk.was_empty || !disk.is_other_dir);
     let marker = disk.marker.filter(|_| is_mounted).and_then(check);
     marker.ok_or_else(|| VolumeError::permanent(format!("{name} was replaced while it was being copied")))
 }

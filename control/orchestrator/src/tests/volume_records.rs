@@ -154,7 +154,7 @@ fn the_choice_that_keeps_an_intact_volume_comes_before_empty() {
         let all = candidates::list_with_unrecorded(&world.state, &record(&world, "log"));
         let listed = Vec::from_iter(all.iter().map(|candidate| candidate.describe(None)));
         let expected = [
-            "node:n1 (keeps data, and starts with log empty)",
+            "node:n1 (keeps data, and starts with what is in log now, which may be older files or none)",
             "empty (no data in log and data)",
         ];
         assert_eq!(listed, expected);

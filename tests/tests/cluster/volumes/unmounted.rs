@@ -10,14 +10,15 @@ use super::backups::{skep, status, wait_for_text};
 
 pub const TESTS: &[Test<()>] = &[slow("a_database_never_starts_empty_in_silence", |()| run())];
 
-const ABSENT: &str = "volume db is missing on node2, perhaps because its disk is not mounted";
+pub(super) const ABSENT: &str = "volume db is missing on node2, perhaps because its disk is not mounted";
 
-struct Fixture {
+pub(super) struct Fixture {
     cluster: Cluster,
 }
 
-fn run() -> Result<()> {
-    let cluster = Cluster::builder("unmounted").nodes(2).build()?;
+/// Runs the test while the service `db` runs on `node2`, and `node1` is paused.
+pub(super) fn with_database(label: &str, test: impl FnOnce(&Fixture) -> Result<()>) -> Result<()> {
+    let cluster = Cluster::builder(label).nodes(2).build()?;
     swarm::form_with_managers(&cluster, 1)?;
     let fixture = Fixture { cluster };
     let result = (|| {
@@ -27,6 +28,20 @@ fn run() -> Result<()> {
              --mount src=db,dst=/db busybox sleep 10000",
         )?;
         fixture.wait_for_data(2, "")?;
+        test(&fixture)?;
+        wait_until_healthy(fixture.manager())
+    })();
+    result.with_context(|| {
+        format!(
+            "{:?}\n{:?}",
+            fixture.docker("service ps --no-trunc db"),
+            status(fixture.manager())
+        )
+    })
+}
+
+fn run() -> Result<()> {
+    with_database("unmounted", |fixture| {
         fixture
             .empty_volume_is_copied()
             .context("an empty volume is copied")?;
@@ -44,37 +59,30 @@ fn run() -> Result<()> {
         fixture
             .volume_is_removed()
             .context("the volume vanishes while Docker runs")?;
-        wait_until_healthy(fixture.manager())
-    })();
-    result.with_context(|| {
-        format!(
-            "{:?}\n{:?}",
-            fixture.docker("service ps --no-trunc db"),
-            status(fixture.manager())
-        )
+        Ok(())
     })
 }
 
 impl Fixture {
-    fn manager(&self) -> &Node {
+    pub(super) fn manager(&self) -> &Node {
         self.cluster.node(1)
     }
 
-    fn worker(&self) -> &Node {
+    pub(super) fn worker(&self) -> &Node {
         self.cluster.node(2)
     }
 
-    fn docker(&self, line: &str) -> Result<String> {
+    pub(super) fn docker(&self, line: &str) -> Result<String> {
         self.manager().docker_ok(&Vec::from_iter(line.split_whitespace()))
     }
 
     /// Runs a script in the worker's directory of volumes.
-    fn shell(&self, script: &str) -> Result<()> {
+    pub(super) fn shell(&self, script: &str) -> Result<()> {
         let script = format!("cd /var/lib/docker/volumes; {script}");
         self.worker().exec(&["sh", "-ec", &script])?.ok().map(drop)
     }
 
-    fn wait_for_data(&self, node: usize, expected: &str) -> Result<()> {
+    pub(super) fn wait_for_data(&self, node: usize, expected: &str) -> Result<()> {
         wait_for_text(&format!("<{expected}>"), || {
             let tasks = swarm::containers(&self.cluster, "db")?;
             ensure!(tasks.len() == 1 && tasks[0].node == node, "{tasks:?}");
@@ -85,7 +93,7 @@ impl Fixture {
     }
 
     /// Runs the script while the node is drained and Docker is stopped.
-    fn restart_after(&self, script: &str) -> Result<()> {
+    pub(super) fn restart_after(&self, script: &str) -> Result<()> {
         self.docker("node update --availability drain node2")?;
         wait_for_text("[]", || {
             Ok(format!("{:?}", swarm::containers(&self.cluster, "db")?))
@@ -112,7 +120,8 @@ impl Fixture {
     fn hide_and_mount(&self, hide: &str, mount: &str) -> Result<()> {
         self.restart_after(hide)?;
         wait_for_fault(self.manager(), ABSENT)?;
-        let choices = "one of: node:node2 (starts with db empty); empty";
+        let choices =
+            "one of: node:node2 (starts with what is in db now, which may be older files or none); empty";
         wait_for_text(choices, || self.docker("service ps --no-trunc db"))?;
         ensure!(swarm::containers(&self.cluster, "db")?.is_empty());
         self.worker().without_dockerd(|| self.shell(mount))?;

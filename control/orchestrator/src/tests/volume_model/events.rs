@@ -49,7 +49,7 @@ pub enum Event {
     Rejoin(usize),
     /// Removes the nodes of this host that are down.
     RemoveNode(usize),
-    /// `docker volume prune --all`.
+    /// `docker volume prune --all` on the Engine's own socket, which spares no service's volumes.
     Prune(usize),
     /// `docker volume rm`.
     RemoveVolume(usize, &'static str),
@@ -65,6 +65,8 @@ pub enum Event {
     StartWithoutDisk(usize),
     /// Docker starts without the disks that are mounted at the volumes' directories, and later with them.
     StartWithoutData(usize),
+    /// Like `StartWithoutData`, but the directories still have the files from before the disks were added.
+    StartOnOlderFiles(usize),
     SaveSwarm,
     RestoreSwarm,
     /// Follows the advice of `skep status`, with the candidate of this number.
@@ -100,6 +102,7 @@ pub fn event() -> impl Strategy<Value = Event> {
         1 => host().prop_map(Event::RestoreVolumesThenSwarm),
         1 => host().prop_map(Event::StartWithoutDisk),
         1 => host().prop_map(Event::StartWithoutData),
+        1 => host().prop_map(Event::StartOnOlderFiles),
         1 => Just(Event::SaveSwarm),
         1 => Just(Event::RestoreSwarm),
         3 => (0..4usize).prop_map(Event::FollowAdvice),
@@ -202,6 +205,7 @@ impl Model {
             Event::RestoreVolumesThenSwarm(host) => self.restore_volumes_then_swarm(host),
             Event::StartWithoutDisk(host) => self.start_without_disk(host),
             Event::StartWithoutData(host) => self.start_without_data(host),
+            Event::StartOnOlderFiles(host) => self.start_on_older_files(host),
             Event::SaveSwarm => self.saved_state = Some(self.world.state.clone()),
             Event::RestoreSwarm => self.restore_swarm(),
             Event::FollowAdvice(candidate) => drop(self.follow_advice(candidate)),
@@ -525,7 +529,7 @@ impl Model {
         }
     }
 
-    fn choose(&mut self, volume: &str, candidate: &str) -> bool {
+    pub fn choose(&mut self, volume: &str, candidate: &str) -> bool {
         let state = self.world.state.clone();
         let record = data_choice::find(&state, volume).unwrap();
         self.losses = Default::default();

@@ -26,6 +26,7 @@ pub struct VolumeDir {
     pub data: Option<Data>,
     pub marker: Option<VolumeMarker>,
     pub is_other_dir: bool,
+    pub is_former_dir: bool,
 }
 
 #[derive(Default)]
@@ -61,6 +62,7 @@ impl Host {
             has_data: self.data(name).is_some(),
             marker: dir.and_then(|dir| dir.marker.clone()),
             is_other_dir: dir.is_some_and(|dir| dir.is_other_dir),
+            is_former_dir: dir.is_some_and(|dir| dir.is_former_dir),
             // Every container of the model writes to its volumes.
             was_empty: false,
             was_seen: false,
@@ -71,6 +73,7 @@ impl Host {
         let dir = self.disk.entry(marker.name.clone()).or_default();
         dir.marker = Some(marker);
         dir.is_other_dir = false;
+        dir.is_former_dir = false;
     }
 
     fn install(&mut self, contents: Contents) {

@@ -7,6 +7,7 @@ use skep_model::*;
 
 use super::Model;
 use super::events::Event::{self, *};
+use super::host::Contents;
 use super::oracle::{Data, Users};
 use crate::conditions::{Evidence, evaluate, issues};
 use crate::volume_data::records::lookup;
@@ -33,16 +34,32 @@ impl Model {
 
     pub fn start_without_data(&mut self, host: usize) {
         self.settle();
+        self.uncover(host, &Contents::new());
+    }
+
+    pub fn start_on_older_files(&mut self, host: usize) {
+        self.settle();
+        let dirs = self.hosts[host].disk.iter();
+        let older = Contents::from_iter(dirs.map(|(name, dir)| (name.clone(), dir.data)));
+        self.settle();
+        self.uncover(host, &older);
+    }
+
+    /// Runs the host for a while on the contents that lie below its mounts.
+    fn uncover(&mut self, host: usize, below: &Contents) {
         let mut hidden = BTreeMap::new();
         for (name, dir) in &mut self.hosts[host].disk {
-            hidden.insert(name.clone(), dir.data.take());
+            hidden.insert(name.clone(), dir.data);
+            dir.data = below.get(name).copied().flatten();
             dir.is_other_dir = true;
+            dir.is_former_dir = dir.data.is_some();
         }
         self.run_unmounted(host);
         for (name, dir) in &mut self.hosts[host].disk {
             if let Some(data) = hidden.remove(name) {
                 dir.data = data;
                 dir.is_other_dir = false;
+                dir.is_former_dir = false;
             }
         }
     }
@@ -114,7 +131,7 @@ fn after(has_rule: bool, is_protected: bool, history: &[Event]) -> Model {
 
 #[test]
 fn a_task_waits_for_a_disk_that_is_not_mounted_and_starts_when_it_returns() {
-    for event in [StartWithoutDisk(0), StartWithoutData(0)] {
+    for event in [StartWithoutDisk(0), StartWithoutData(0), StartOnOlderFiles(0)] {
         let history = [event];
         for is_protected in [false, true] {
             let model = after(true, is_protected, &history);
@@ -123,6 +140,38 @@ fn a_task_waits_for_a_disk_that_is_not_mounted_and_starts_when_it_returns() {
         }
         assert_ne!(after(false, false, &history).play(&[]), [""; 0]);
     }
+}
+
+#[test]
+fn files_that_were_copied_back_are_used_once_they_are_chosen() {
+    for is_protected in [false, true] {
+        let mut model = after(true, is_protected, &[PowerOff(0)]);
+        let data = model.hosts[0].data("a").unwrap();
+        model.hosts[0].disk.get_mut("a").unwrap().is_former_dir = true;
+        model.handle(&PowerOn(0));
+        model.settle();
+        let error = String::from_iter(model.waiting().into_values());
+        let advice = "you have copied it back, use one of: ";
+        let choice = "node:h0 (keeps b, and starts with what is in a now, which may be older files or none)";
+        assert!(error.contains(advice) && error.contains(choice), "{error}");
+        assert!(model.hosts[0].running.is_empty());
+
+        assert!(model.choose("a", "node:h0"));
+        model.settle();
+        assert_eq!(model.hosts[0].running.len(), 1);
+        assert_eq!(model.hosts[0].data("a").unwrap().lineage, data.lineage);
+        assert_eq!(model.play(&[]), [""; 0]);
+    }
+}
+
+#[test]
+fn older_files_keep_no_unpinned_task_waiting() {
+    let mut model = after(true, false, &[Scale(0, 2)]);
+    let dirs = model.hosts[1].disk.values_mut();
+    dirs.for_each(|dir| dir.is_former_dir = true);
+    model.hosts[1].running.clear();
+    model.settle();
+    assert_eq!((model.waiting().len(), model.hosts[1].running.len()), (0, 1));
 }
 
 #[test]

@@ -131,14 +131,27 @@ fn node_without_data(group: &VolumeGroup, record: &VolumeRecord) -> Option<Candi
     let is_absent = record.state() == VolumeState::Absent && state.may_run(&record.node_id);
     let intact = group.volumes.iter().copied().find(|other| is_intact(other));
     let node_id = &intact.or(is_absent.then_some(record))?.node_id;
-    let (kept, empty): (Vec<_>, Vec<_>) = group.volumes.iter().copied().partition(|other| {
+    let (kept, lacking): (Vec<_>, Vec<_>) = group.volumes.iter().copied().partition(|other| {
         let is_missing = matches!(other.state(), VolumeState::Missing | VolumeState::Absent);
         other.id != record.id && other.node_id == *node_id && !is_missing
     });
-    let description = match kept.is_empty() {
-        true => format!("starts with {} empty", names(&empty)),
-        false => format!("keeps {}, and starts with {} empty", names(&kept), names(&empty)),
-    };
+    // The directory of an absent volume may have files. The managers cannot tell how old they are.
+    let (absent, empty): (Vec<_>, Vec<_>) = lacking
+        .into_iter()
+        .partition(|other| other.node_id == *node_id && other.state() == VolumeState::Absent);
+    let parts = [
+        (&kept, format!("keeps {}", names(&kept))),
+        (&empty, format!("starts with {} empty", names(&empty))),
+        (
+            &absent,
+            format!(
+                "starts with what is in {} now, which may be older files or none",
+                names(&absent)
+            ),
+        ),
+    ];
+    let parts = parts.into_iter().filter(|(records, _)| !records.is_empty());
+    let description = Vec::from_iter(parts.map(|(_, text)| text)).join(", and ");
     Some(Candidate {
         name: format!("node:{}", node_reference(state, node_id)),
         description,
@@ -286,7 +299,9 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
         }
         _ if may_return(state, record, reason) => {
             let host = &record.hostname;
-            let lead = format!("mount the disk, and restart Docker on {host}; or, if the data is lost, ");
+            let lead = format!(
+                "mount the disk, and restart Docker on {host}; or, if the data is lost or you have copied it back, "
+            );
             choice_advice(&lead, group, record, now)
         }
         _ => choice_advice("", group, record, now),

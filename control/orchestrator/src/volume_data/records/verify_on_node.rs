@@ -15,6 +15,9 @@ pub struct DiskState {
     pub marker: Option<VolumeMarker>,
     /// Whether the marker was written for another directory, such as the root of a disk that was mounted here.
     pub is_other_dir: bool,
+    /// Whether the volume has left this directory for another one. That includes a plain directory where a mount
+    /// point or a link was.
+    pub is_former_dir: bool,
     /// Whether the directory exists, was empty when a task last started, and has not been seen with content
     /// since. False if it was a mount point or a link then, and is another directory now.
     pub was_empty: bool,
@@ -86,18 +89,21 @@ pub fn marker(assignment: &VolumeAssignment, disk: &DiskState) -> VolumeMarker {
     }
 }
 
-/// Whether the volume has no data, and a disk that is not mounted may be the reason. A volume is known to be
-/// gone only if it vanished while Docker ran. A volume that was empty before lacks nothing.
+/// Whether the volume lacks its data, and a disk that is not mounted may be the reason. A volume is known to be
+/// gone only if it vanished while Docker ran. A volume that was empty before lacks nothing. The files in a former
+/// directory do not count, although the marker beside them is current.
 fn is_absent(assignment: &VolumeAssignment, disk: &DiskState) -> bool {
     let was_here = !matches!(
         assignment.state(),
         VolumeState::Unknown | VolumeState::Missing | VolumeState::External
     );
+    let is_emptied = !disk.has_data && !disk.was_empty;
     let may_be_unmounted = match matching_marker(assignment, disk) {
-        Some(_) => disk.is_other_dir,
-        None => was_here && !disk.was_seen,
+        Some(marker) if disk.is_former_dir && marker.satisfies(&assignment.expected) => true,
+        Some(_) => is_emptied && disk.is_other_dir,
+        None => is_emptied && was_here && !disk.was_seen,
     };
-    assignment.is_established && !disk.has_data && !disk.was_empty && may_be_unmounted
+    assignment.is_established && may_be_unmounted
 }
 
 /// Returns the marker on disk, if it belongs to this volume and the directory exists.
