@@ -43,6 +43,7 @@ mod volume_affinity;
 mod volume_backups;
 mod volume_duplicates;
 mod volume_findings;
+mod volume_host_ports;
 mod volume_model;
 mod volume_moves;
 mod volume_prune;

@@ -39,7 +39,7 @@ fn world() -> World {
     world
 }
 
-fn findings(world: &World) -> String {
+pub fn findings(world: &World) -> String {
     let evidence = Evidence {
         now: world.now / SECOND,
         ..Evidence::default()
@@ -52,7 +52,7 @@ fn findings(world: &World) -> String {
 }
 
 /// Runs `skep volume choose` for the node's own volume `data`.
-fn confirm(world: &mut World, node: &str) {
+pub fn confirm(world: &mut World, node: &str) {
     let record = local_volumes::record(&world.state, &node.into(), "data").unwrap();
     let choice = ChooseVolume {
         id: record.id.clone(),

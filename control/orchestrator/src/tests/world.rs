@@ -243,6 +243,17 @@ impl World {
             .max_by_key(|t| (t.meta.created_at, &t.id))
     }
 
+    /// Upgrades the manager `m1`, and raises the swarm to the newest feature level.
+    pub fn raise_level(&mut self) {
+        self.apply(Change::ReportNode(ReportNode {
+            id: "m1".into(),
+            max_level: Some(LEVEL),
+            ..Default::default()
+        }));
+        let applied = self.apply(Change::RaiseLevel(RaiseLevel { level: LEVEL }));
+        assert_eq!(applied.rejection, None);
+    }
+
     pub fn set_availability(&mut self, node: &str, availability: Availability) {
         let known = &self.state.nodes[node];
         let mut spec = known.spec.clone();

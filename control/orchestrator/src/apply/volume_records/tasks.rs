@@ -12,7 +12,7 @@ use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup::{Affinity, LocalMount};
 use crate::volume_data::records::start_decision::{Decision, decide, may_adopt};
-use crate::volume_data::records::{lookup, pins, unrecorded};
+use crate::volume_data::records::{duplicates, lookup, pins, unrecorded};
 
 /// Pins a new task's slot to its volumes, and stores the volumes' node in the task.
 pub fn on_created(state: &mut ClusterState, at: ApplyContext, task: &mut Task) {
@@ -73,7 +73,9 @@ pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &TaskId)
     }
     for mount in mounts.iter().filter(|mount| mount.needs_record()) {
         if local_volumes::record(state, &task.node_id, &mount.name).is_none() {
-            let earlier_host = abandoned_host(state, mount).or_else(|| missed_host(state, &task, mount));
+            let earlier_host = abandoned_host(state, mount)
+                .or_else(|| missed_host(state, &task, mount))
+                .or_else(|| occupied_host(state, &task, mount));
             let id = create(state, at, &task.node_id, &mount.name);
             update(state, &id, |record| record.earlier_host = earlier_host);
         }
@@ -116,6 +118,27 @@ fn missed_host(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<
     let is_missed =
         mount.affinity == Affinity::Owner && lookup::allows(state, task, node_id) && users.next().is_none();
     is_missed.then(|| state.name_of_node(node_id).to_string())
+}
+
+/// Returns the host of a pinned volume of the mount's name, if its owner has a host port of the task, which is
+/// about to own a new volume elsewhere. The task's service may be that owner, renamed and changed at once.
+fn occupied_host(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<String> {
+    if state.level() < feature_level::DATABASES || mount.affinity != Affinity::Owner {
+        return None;
+    }
+    let service = state.services.get(&task.service_id)?;
+    let may_be_renamed = |owner: &String| {
+        lookup::slot_of(state, owner).is_some_and(|(other, _)| {
+            pins::share_host_port(&other.ports, &task.ports) && !duplicates::are_peers(service, other)
+        })
+    };
+    let record = local_volumes::named(state, &mount.name).find(|record| {
+        record.has_data()
+            && !lookup::is_gone(state, record)
+            && lookup::allows(state, task, &record.node_id)
+            && record.owners.iter().any(may_be_renamed)
+    })?;
+    Some(record.hostname.clone())
 }
 
 /// Relocates the volume `id`, which has no data, to the task's node. There is one exception: that node

@@ -104,11 +104,11 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
             let is_taken = |record: &&VolumeRecord| record.name == volume && nodes.contains(&record.node_id);
             if !nodes.is_empty() {
                 let records = pins::task_records(state, task);
-                // Like constraints, a common host port says that both belong on different nodes.
-                let would_start_empty = is_older
-                    && records.is_empty()
-                    && !pins::share_host_port(&duplicate.ports, &task.ports)
-                    && is_new_replica(state, task, &nodes);
+                // At the first level, a common host port says that both belong on different nodes.
+                let is_apart = state.level() < feature_level::DATABASES
+                    && pins::share_host_port(&duplicate.ports, &task.ports);
+                let would_start_empty =
+                    is_older && records.is_empty() && !is_apart && is_new_replica(state, task, &nodes);
                 conflicts.push(Conflict {
                     is_pinned: would_start_empty || records.iter().any(is_taken),
                     service,
@@ -215,11 +215,12 @@ fn has_same_configs(state: &ClusterState, ours: &TaskSpec, theirs: &TaskSpec) ->
 
 /// Whether the user has asked for both services to write to the mount's volume.
 fn may_share(one: &Service, other: &Service, mount: &Mount) -> bool {
-    one.id == other.id
-        || is_shared(&one.spec)
-        || is_shared(&other.spec)
-        || were_created_together(one, other)
-        || replicas_share(one, mount) && replicas_share(other, mount)
+    are_peers(one, other) || replicas_share(one, mount) && replicas_share(other, mount)
+}
+
+/// Whether the user wants both services, so that neither is the other under a new name.
+pub fn are_peers(one: &Service, other: &Service) -> bool {
+    one.id == other.id || is_shared(&one.spec) || is_shared(&other.spec) || were_created_together(one, other)
 }
 
 /// Whether the service's own replicas may write to the same files, which those of a database never do. That

@@ -212,7 +212,9 @@ pub fn conflict(state: &ClusterState, task: &Task, record: &VolumeRecord) -> Opt
         .users
         .iter()
         .filter_map(|user| lookup::slot_of(state, user));
-    let of_users = users.map(|(service, _)| (&service.id, &service.ports[..]));
+    let of_users = users
+        .filter(|(service, _)| !is_stopped_original(state, task, service))
+        .map(|(service, _)| (&service.id, &service.ports[..]));
     let tasks = state
         .tasks
         .by(By::LiveOn, &record.node_id)
@@ -220,6 +222,18 @@ pub fn conflict(state: &ClusterState, task: &Task, record: &VolumeRecord) -> Opt
     let mut others = of_users.chain(tasks.map(|other| (&other.service_id, &other.ports[..])));
     let is_taken = others.any(|(id, ports)| *id != task.service_id && share_host_port(ports, &task.ports));
     is_taken.then_some(Conflict::HostPort)
+}
+
+/// Whether the task's service was created as a duplicate of `other`, which has since been scaled to 0 or has
+/// finished. The task then takes over its host ports along with its data.
+fn is_stopped_original(state: &ClusterState, task: &Task, other: &Service) -> bool {
+    let service = state.services.get(&task.service_id);
+    state.level() >= feature_level::DATABASES
+        && service.is_some_and(|service| service.originals.contains(&other.id))
+        && !state
+            .tasks
+            .by(By::Service, &other.id)
+            .any(|task| should_run(task))
 }
 
 pub fn share_host_port(one: &[PortConfig], other: &[PortConfig]) -> bool {
