@@ -28,6 +28,7 @@ pub mod database;
 pub mod deny_list;
 pub mod desired_state;
 pub mod device_label;
+pub mod directory_pin;
 pub mod docker_socket;
 pub mod duration;
 pub mod egress_exclusion;
@@ -80,6 +81,7 @@ pub use container_spec::*;
 pub use copy_on_write::Shared;
 pub use cron::*;
 pub use deny_list::*;
+pub use directory_pin::*;
 pub use floating_ip::*;
 pub use flow::*;
 pub use id::{

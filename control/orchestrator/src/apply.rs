@@ -9,6 +9,7 @@ mod cluster;
 mod context;
 mod cron;
 mod deny_list;
+mod directory_pins;
 mod feature_level;
 mod floating_ip;
 mod import_service;
@@ -93,7 +94,9 @@ impl ClusterState {
             Change::FinishRootRotation(c) => cluster::finish_rotation(self, at, c),
             Change::CreateNode(c) => node::create(self, at, c),
             Change::UpdateNode(c) => node::update(self, at, c),
-            Change::ReportNode(c) => node::report(self, at, c),
+            Change::ReportNode(c) => {
+                node::report(self, at, c).inspect(|_| directory_pins::sync_node(self, &c.id))
+            }
             Change::RemoveNode(c) => node::remove(self, at, c),
             Change::CreateService(c) => service::create(self, at, c),
             Change::ImportService(c) => import_service::create(self, at, c),
@@ -104,7 +107,9 @@ impl ClusterState {
             Change::MakeAttachable(c) => network::make_attachable(self, at, c),
             Change::IsolateNetwork(c) => network::isolate(self, at, c),
             Change::PlanTasks(c) => task::plan(self, at, c),
-            Change::ReportTasks(c) => task::report(self, at, c),
+            Change::ReportTasks(c) => {
+                task::report(self, at, c).inspect(|_| directory_pins::sync_node(self, &c.node_id))
+            }
             Change::CreateAttachment(c) => attachment::create(self, at, c),
             Change::UpdateAttachment(c) => attachment::update(self, at, c),
             Change::CreateFloatingIp(c) => floating_ip::create(self, at, c),
@@ -128,7 +133,10 @@ impl ClusterState {
             Change::CancelMove(c) => volume_moves::cancel(self, at, c),
             Change::ReportMove(c) => volume_moves::report(self, at, c),
             Change::ReportVolumes(c) => volume_records::reports::report(self, at, c),
-            Change::ChooseVolume(c) => volume_records::user_commands::choose(self, at, c),
+            Change::ChooseVolume(c) => match self.directory_pins.get(c.id.as_str()).cloned() {
+                Some(pin) => directory_pins::choose(self, &pin, c),
+                None => volume_records::user_commands::choose(self, at, c),
+            },
             Change::ImportVolumes(c) => volume_records::user_commands::import(self, at, c),
             Change::ForgetVolume(c) => volume_records::user_commands::forget(self, c),
             Change::SetBackupRepository(c) => {

@@ -89,6 +89,7 @@ pub fn evaluate(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         volume_jobs: _,
         volume_scans: _,
         volume_names: _,
+        directory_pins: _,
         // Bookkeeping.
         index: _,
         removed_nodes: _,

@@ -13,7 +13,8 @@ use crate::shared_map::{self, Iter, Prefix, RecordKey, Records, SharedMap};
 /// The kind of an index key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum By {
-    /// The name of a service or a network, in lower case. For a volume, its exact name.
+    /// The name of a service or a network, in lower case. For a volume, its exact name. For a directory pin,
+    /// its path.
     Name,
     /// The id of a network that a task, a service or an attachment is on. Tasks that have ended are left out.
     Network,
@@ -22,7 +23,8 @@ pub enum By {
     /// The node id of a task that is assigned and has not ended. Unlike `Node`, this key leaves out ended
     /// tasks. Most of a node's tasks have ended.
     LiveOn,
-    /// The id of a task's service. For a volume, each entry of its `users`.
+    /// The id of a task's service. For a volume, each entry of its `users`. For a directory pin, the service's
+    /// name.
     Service,
     /// The service id of a running task that has not been asked to stop and is not part of a job.
     RunsFor,

@@ -1,4 +1,4 @@
-//! Defines the secondary index keys of tasks, services, networks, attachments and volumes
+//! Defines the secondary index keys of tasks, services, networks, attachments, volumes and directory pins
 //! (`indexed_table.rs`). A key may depend only on its own object.
 
 use std::borrow::Cow;
@@ -112,6 +112,12 @@ impl Indexed for Attachment {
             key(By::Node, &self.node_id),
             key(By::Network, &self.network.network_id),
         ]
+    }
+}
+
+impl Indexed for DirectoryPin {
+    fn keys(&self) -> Vec<Key<'_>> {
+        vec![key(By::Name, &self.directory), key(By::Service, &self.service)]
     }
 }
 

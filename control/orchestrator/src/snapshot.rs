@@ -77,6 +77,8 @@ struct Snapshot {
     volume_scans: BTreeMap<NodeId, u64>,
     #[prost(message, repeated, tag = "49")]
     volume_names: Vec<VolumeNames>,
+    #[prost(message, repeated, tag = "75")]
+    directory_pins: Vec<DirectoryPin>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -144,6 +146,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         volumes: records(&state.volumes),
         volume_scans: state.volume_scans.clone(),
         volume_names: records(&state.volume_names),
+        directory_pins: records(&state.directory_pins),
         backup_repository: state.backup_repository.as_deref().cloned(),
         volume_jobs: records(&state.volume_jobs),
         replication_interval: state.replication_interval,
@@ -199,6 +202,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         volumes: by_id(snapshot.volumes, |volume| &volume.id),
         volume_scans: snapshot.volume_scans,
         volume_names: by_id(snapshot.volume_names, |list| &list.node_id),
+        directory_pins: by_id(snapshot.directory_pins, |pin| &pin.id),
         backup_repository: snapshot.backup_repository.map(Arc::new),
         volume_jobs: by_id(snapshot.volume_jobs, |job| &job.id),
         replication_interval: snapshot.replication_interval,

@@ -59,6 +59,7 @@ pub struct ClusterState {
     pub volume_scans: BTreeMap<NodeId, u64>,
     /// The volumes that each node has reported by name. No list is empty.
     pub volume_names: Records<VolumeNames, NodeId>,
+    pub directory_pins: Table<DirectoryPin>,
     pub backup_repository: Option<Arc<BackupRepository>>,
     pub volume_jobs: BTreeMap<VolumeJobId, Arc<VolumeJob>>,
     /// The default replication interval, for services without a label. 0 disables replication.

@@ -11,6 +11,7 @@ mod cron;
 mod database_servers;
 mod default_egress;
 mod deny_list;
+mod directory_pins;
 mod drain;
 mod encryption;
 mod engine_outage;

@@ -3,6 +3,8 @@
 pub mod affinity;
 pub mod backup_labels;
 pub mod bind_mounts;
+pub mod directory_pins;
+pub mod image_name;
 pub mod local_volumes;
 pub mod predecessors;
 pub mod records;

@@ -42,6 +42,22 @@ pub struct ChooseVolume {
 /// # Errors
 /// Fails if the volume is not found. The message is meant for users.
 pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<VolumeDescription> {
+    let swarm = state.cluster.as_ref().map(|cluster| cluster.id.clone());
+    let swarm = swarm.unwrap_or_default();
+    if let Some(pin) = data_choice::find_directory(state, reference)? {
+        let candidates = data_choice::directory_candidates(state, pin).into_iter();
+        return Ok(VolumeDescription {
+            id: pin.id.as_str().into(),
+            generation: 0,
+            name: pin.directory.clone(),
+            swarm,
+            node: pin.hostname.clone(),
+            group: vec![pin.directory.clone()],
+            problem: None,
+            candidates: candidates.map(|candidate| candidate.describe(None)).collect(),
+            backup: None,
+        });
+    }
     let record = data_choice::find(state, reference)?;
     let group = VolumeGroup::for_volume(state, record);
     let problem = match decide(&group) {
@@ -53,11 +69,7 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
         id: record.id.clone(),
         generation: record.generation,
         name: record.name.clone(),
-        swarm: state
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.id.clone())
-            .unwrap_or_default(),
+        swarm,
         node: record.hostname.clone(),
         group: group.volumes.iter().map(|record| record.name.clone()).collect(),
         problem,
@@ -74,6 +86,9 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
 /// Fails if the volume is not found or has changed, or if the choice is invalid. The message is meant for
 /// users.
 pub fn choose(state: &ClusterState, request: &ChooseVolume) -> anyhow::Result<Change> {
+    if let Some(pin) = data_choice::find_directory(state, &request.id)? {
+        return Ok(data_choice::directory_change(state, pin, &request.choice)?);
+    }
     let record = data_choice::find(state, &request.id)?;
     ensure!(
         record.generation == request.generation,

@@ -7,6 +7,7 @@ use prost::{Enumeration, Message};
 use super::Meta;
 use crate::address::Address;
 use crate::cloud_provider::ProviderReport;
+use crate::directory_pin::DatabaseMount;
 use crate::id::{JoinTokenId, NodeId};
 use crate::json::{Labels, StringEnum};
 use crate::open_enum::{OpenEnum, OptionalEnum, enum_accessors};
@@ -246,6 +247,9 @@ pub struct NodeDescription {
     /// Whether the Engine does not respond, although it may only be restarting.
     #[prost(bool, tag = "47")]
     pub is_engine_lost: bool,
+    /// The running databases of tasks that write to a directory of the host. Empty below feature level 2.
+    #[prost(message, repeated, tag = "75")]
+    pub databases: Vec<DatabaseMount>,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::context::{ApplyContext, ApplyResult, check_version};
-use super::{floating_ip, join_token, node_claims, probe_key, task_teardown, volume_records};
+use super::{directory_pins, floating_ip, join_token, node_claims, probe_key, task_teardown, volume_records};
 use crate::errors::{duplicate, failed_precondition, invalid, not_found};
 use crate::restore_warning::last_modified;
 use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
@@ -88,6 +88,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         raft_id: node.raft_id,
         ..Default::default()
     };
+    directory_pins::check_level(state, &mut node);
     node_claims::check(state, at, None, &mut node, c.node.description.as_ref());
     state.nodes.insert(node.id.clone(), Arc::new(node));
     node_claims::settle(state, at, &c.node.id, former.as_deref());
@@ -245,6 +246,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     if let Some(max_level) = c.max_level {
         node.max_level = max_level;
     }
+    directory_pins::check_level(state, &mut node);
     node_claims::check(state, at, Some(&*record), &mut node, c.description.as_ref());
     let had_session = node.had_session;
     // Only a node's own session reports a state other than `Down`.

@@ -39,8 +39,8 @@ fn is_drained(node: &Node) -> bool {
 
 /// Says why the swarm depends on a drained node. Returns `None` if it does not.
 fn why_needed(state: &ClusterState, node: &Node) -> Option<&'static str> {
-    let waits_for_node = |task: &Task| match DataPlacement::for_task(state, task).record {
-        Some(data) => data.node_id == node.id,
+    let waits_for_node = |task: &Task| match DataPlacement::for_task(state, task).node_id() {
+        Some(node_id) => *node_id == node.id,
         None => {
             let mut allowed = members(state).filter(|other| allows_node(&task.spec, other));
             allows_node(&task.spec, node) && allowed.all(is_down)

@@ -18,6 +18,7 @@ use crate::scheduler::node_loads::Loads;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 use crate::task_failures::FailureTracker;
+use crate::volume_data::directory_pins;
 
 /// Rebalancing of a service pauses for this long after a moved task has failed.
 const FAILURE_BACKOFF: Nanos = 600 * SECOND;
@@ -44,12 +45,13 @@ pub fn rebalance<'a>(
     let nodes = loads.updated(round.state).node_infos(round.state);
     let failures = failures.by_version(round.now);
     for (service, slots) in candidates {
-        let tasks: Vec<&Task> = slots
+        let mut tasks: Vec<&Task> = slots
             .values()
             .flatten()
             .copied()
             .filter(|t| should_run(t))
             .collect();
+        tasks.retain(|task| directory_pins::find(round.state, task).is_none());
         let Some(first) = tasks.first() else { continue };
         let filters = TaskFilters::new(round.state, first, &failures);
         let crowded = crowded_node(&filters, &nodes);

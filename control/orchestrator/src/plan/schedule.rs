@@ -18,9 +18,9 @@ use crate::scheduler::node_loads::Loads;
 use crate::scheduler::pinned;
 use crate::state::ClusterState;
 use crate::task_failures::FailureTracker;
-use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup::{self, LocalMount};
 use crate::volume_data::records::{duplicates, pins};
+use crate::volume_data::{directory_pins, local_volumes};
 
 pub(super) fn schedule<'a>(
     round: &mut Round<'a, '_>,
@@ -123,6 +123,8 @@ impl Turn {
         if let Some(record) = own.find(|record| lookup::is_pinned(state, record)) {
             let user = local_volumes::user_of(task);
             Turn::Pinned(record.users.iter().take_while(|other| **other != user).count())
+        } else if directory_pins::find(state, task).is_some() {
+            Turn::Pinned(0)
         } else if mounts.iter().all(LocalMount::creates_pin) {
             Turn::Independent
         } else if mounts.iter().any(LocalMount::creates_pin) {
@@ -147,6 +149,7 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
             &task.volume_node,
             local_volumes::task_volumes(state, task),
             Vec::from_iter(records),
+            directory_pins::of_task(state, task).map(|pin| &pin.id),
         );
         let number: usize = *group_indexes
             .entry((
@@ -258,6 +261,11 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
     match filters.fits(&info) {
         Ok(()) => assign(round, filters, loads, &mut info, task),
         Err(filter) => {
+            // A volume's advice would not release the directory.
+            if let Some(directory) = filters.pinned_directory() {
+                let error = pinned::directory_error(round.state, directory, filter);
+                return explain(round, task, error);
+            }
             if let Some(record) = filters.pinned_volume() {
                 let error = pinned::error(round.state, task, record, info.node, filter);
                 return explain(round, task, error);

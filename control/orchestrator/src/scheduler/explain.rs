@@ -71,6 +71,11 @@ pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<N
 
 fn pinned_elsewhere(state: &ClusterState, task: &Task, filters: &TaskFilters, pin: &NodeId) -> Reason {
     let name = state.name_of_node(pin);
+    if let Some(directory) = filters.pinned_directory() {
+        let (path, name) = (&directory.pin.directory, node_name(directory.node));
+        let text = format!("the database in directory {path} is on {name}");
+        return reason(text, pinned::directory_choices(state, directory));
+    }
     match filters.pinned_volume().zip(state.nodes.get(pin)) {
         Some((record, node)) => reason(
             format!("volume {} is on {name}", record.name),

@@ -16,6 +16,7 @@ use crate::host_ports::host_ports;
 use crate::network::connectivity;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
+use crate::volume_data::directory_pins::PinnedDirectory;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::duplicates;
 use crate::volume_data::records::placement::{DataPlacement, DataPreference};
@@ -166,6 +167,11 @@ impl<'a> TaskFilters<'a> {
     /// The volume that determines [`TaskFilters::pinned_node`], if any.
     pub fn pinned_volume(&self) -> Option<&'a VolumeRecord> {
         self.data.record.filter(|_| !self.task.preassigned)
+    }
+
+    /// The bind-mounted database that the task is pinned to, if any.
+    pub fn pinned_directory(&self) -> Option<PinnedDirectory<'a>> {
+        self.data.directory
     }
 
     /// The number of the service's tasks on the node, for spreading. Replaced tasks do not count.

@@ -9,6 +9,7 @@ use skep_model::*;
 use super::filter::Filter;
 use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::{ClusterState, node_name};
+use crate::volume_data::directory_pins::{self, PinnedDirectory};
 use crate::volume_data::records::{candidates, lookup, unrecorded};
 
 /// Returns the error of a task that is pinned to the volume, if the volume's `node` fails `filter`. The volume
@@ -20,7 +21,41 @@ pub fn error(
     node: &Node,
     filter: Filter,
 ) -> String {
-    let problem = match (filter, node.state(), node.spec.availability()) {
+    let problem = problem(node, filter);
+    format!(
+        "volume {} is on {}, which {problem}. Choices: {}",
+        record.name,
+        node_name(node),
+        choices(state, task, record, node, filter)
+    )
+}
+
+/// Like [`error`], for a task that is pinned to a bind-mounted database.
+pub fn directory_error(state: &ClusterState, directory: PinnedDirectory, filter: Filter) -> String {
+    format!(
+        "directory {} is on {}, which {}. Choices: {}",
+        directory.pin.directory,
+        node_name(directory.node),
+        problem(directory.node, filter),
+        directory_choices(state, directory)
+    )
+}
+
+/// Lists the ways to let a task run that is pinned to a bind-mounted database.
+pub fn directory_choices(state: &ClusterState, directory: PinnedDirectory) -> String {
+    format!(
+        "{}; or if NODE has the database's current files, as after a copy or a move of the disk, give up those on \
+         {}: {}; or if the files always follow the task, as with DRBD, let it start on whatever any node has: {}",
+        node_advice(state, directory.node),
+        node_name(directory.node),
+        directory_pins::choose_command(state, directory.pin, "NODE"),
+        unpin_command(&directory.service.spec.name)
+    )
+}
+
+/// Says what is wrong with a node that fails `filter`.
+fn problem(node: &Node, filter: Filter) -> String {
+    match (filter, node.state(), node.spec.availability()) {
         _ if node.imported_role.is_some() => "has not joined yet".to_string(),
         _ if node.has_left => "has left the swarm".to_string(),
         (_, NodeState::Down | NodeState::Disconnected, _) => "is down".to_string(),
@@ -30,13 +65,7 @@ pub fn error(
         (Filter::Ready, ..) => "is paused".to_string(),
         (Filter::Resources, ..) => "lacks the resources that the task reserves".to_string(),
         _ => format!("cannot take the task ({})", filter.explain(1)),
-    };
-    format!(
-        "volume {} is on {}, which {problem}. Choices: {}",
-        record.name,
-        node_name(node),
-        choices(state, task, record, node, filter)
-    )
+    }
 }
 
 /// Lists the ways to let the task run, if the volume's `node` fails `filter`.

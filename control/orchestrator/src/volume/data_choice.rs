@@ -5,9 +5,10 @@ use skep_model::*;
 use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::{ClusterState, node_name};
 use crate::volume::replication::failover;
-use crate::volume_data::local_volumes;
+use crate::volume_data::records::candidates::{Candidate, node_reference};
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::lookup;
+use crate::volume_data::{directory_pins, local_volumes};
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Choice {
@@ -66,13 +67,6 @@ pub fn change(
         Choice::Node(reference) => {
             choose.set_source(VolumeSource::Existing);
             choose.node_id = node_id(state, &reference)?;
-            // The chosen node must be up. Choosing its data discards the standby copy, which may be the only
-            // reachable data while the node is down.
-            if !state.may_run(&choose.node_id) {
-                return Err(failed_precondition(format!(
-                    "node {reference} is down: start it first, or choose other data"
-                )));
-            }
         }
         Choice::Backup(_, volumes) if !volumes.contains(&record.name) => {
             return Err(invalid(format!("that backup has no volume {}", record.name)));
@@ -86,10 +80,80 @@ pub fn change(
     Ok(Change::ChooseVolume(choose))
 }
 
+/// Finds the pin of a bind-mounted database by its id or its directory. Returns `None` if there is no such pin,
+/// or if a volume has that name.
+///
+/// # Errors
+/// The directory is ambiguous. The message is user-facing.
+pub fn find_directory<'a>(
+    state: &'a ClusterState,
+    reference: &str,
+) -> Result<Option<&'a DirectoryPin>, Rejection> {
+    if local_volumes::named(state, reference).next().is_some() {
+        return Ok(None);
+    }
+    let pins = directory_pins::named(state, reference);
+    if pins.len() > 1 {
+        let ids = Vec::from_iter(pins.iter().map(|pin| format!("{} (on {})", pin.id, pin.hostname)));
+        return Err(invalid(format!(
+            "several databases use {reference}: give one of the ids {}",
+            ids.join(", ")
+        )));
+    }
+    Ok(pins.first().copied())
+}
+
+/// Lists the nodes that a user can choose for a bind-mounted database. The pin's own node comes first.
+pub fn directory_candidates(state: &ClusterState, pin: &DirectoryPin) -> Vec<Candidate> {
+    let is_pinned = |node: &Node| directory_pins::node_of(state, pin).is_some_and(|own| own.id == node.id);
+    let nodes = state
+        .nodes
+        .values()
+        .filter(|node| !node.has_left && state.may_run(&node.id));
+    let (own, others): (Vec<_>, Vec<_>) = nodes.partition(|node| is_pinned(node));
+    let candidate = |node: &Node, description: &str| Candidate {
+        name: format!("node:{}", node_reference(state, &node.id)),
+        description: description.to_string(),
+        at: None,
+    };
+    let own = own.into_iter().map(|node| candidate(node, "the recorded data"));
+    let others = others.into_iter();
+    own.chain(others.map(|node| candidate(node, "whatever it has at that path, which may be old or empty")))
+        .collect()
+}
+
+/// Builds the change that applies `choice` to a bind-mounted database.
+///
+/// # Errors
+/// The choice is not a node that is up. The message is user-facing.
+pub fn directory_change(
+    state: &ClusterState,
+    pin: &DirectoryPin,
+    choice: &Choice,
+) -> Result<Change, Rejection> {
+    let Choice::Node(reference) = choice else {
+        return Err(invalid(format!(
+            "Skep does not copy or replace the files in {}: choose node:NODE",
+            pin.directory
+        )));
+    };
+    Ok(Change::ChooseVolume(ChooseVolume {
+        id: pin.id.as_str().into(),
+        source: VolumeSource::Existing.into(),
+        node_id: node_id(state, reference)?,
+        ..ChooseVolume::default()
+    }))
+}
+
 fn node_id(state: &ClusterState, reference: &str) -> Result<NodeId, Rejection> {
     let nodes = state.nodes.values().filter(|node| !node.has_left);
     let found = nodes.filter(|node| node.id == reference || node_name(node) == reference);
     match Vec::from_iter(found).as_slice() {
+        // The chosen node must be up. Choosing its data discards the standby copy, which may be the only
+        // reachable data while the node is down.
+        [node] if !state.may_run(&node.id) => Err(failed_precondition(format!(
+            "node {reference} is down: start it first, or choose other data"
+        ))),
         [node] => Ok(node.id.clone()),
         [] => Err(not_found("node", reference)),
         _ => Err(invalid(format!(

@@ -373,6 +373,15 @@ impl MoveGroup<'_> {
         let failures = tracker.by_version(0);
         for task in &self.successors(to) {
             let filters = TaskFilters::new(state, task, &failures);
+            if let Some(directory) = filters.pinned_directory().filter(|one| one.node.id != to.id) {
+                return Some(format!(
+                    "service {} has a database in {} on {}, which would stay behind. List that directory in the label {}",
+                    directory.service.spec.name,
+                    directory.pin.directory,
+                    node_name(directory.node),
+                    bind_mounts::LABEL
+                ));
+            }
             let counts =
                 |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !has_not_reported);
             let failed_filter = filters.failed_filters(&capacity).find(counts);

@@ -83,8 +83,13 @@ fn is_one_of(state: &ClusterState, task: &Task, mount: &Mount, volumes: &[String
 
 /// Whether the volume's name depends on the node, or differs for each new task.
 pub fn has_variable_name(mount: &Mount) -> bool {
+    is_variable(&mount.source)
+}
+
+/// Whether the template's value depends on the node, or differs for each new task.
+pub fn is_variable(template: &str) -> bool {
     let mut fields = [".Node", ".Task.ID", ".Task.Name"].into_iter();
-    mount.source.contains("{{") && fields.any(|field| mount.source.contains(field))
+    template.contains("{{") && fields.any(|field| template.contains(field))
 }
 
 /// Whether each new task gets a different volume.

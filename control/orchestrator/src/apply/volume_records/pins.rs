@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::lifecycle::{add_owner, add_user, remove_user, update};
+use crate::apply::directory_pins;
 use crate::state::*;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::lookup::{self, Affinity, LocalMount};
@@ -92,6 +93,7 @@ pub fn pin_service(state: &mut ClusterState, service_id: &ServiceId) {
     let Some(service) = state.services.get(service_id).cloned() else {
         return;
     };
+    directory_pins::sync_service(state, &service);
     if service.spec.task.container.mounts.is_empty() {
         return;
     }

@@ -6,6 +6,7 @@ use skep_model::*;
 use crate::plan::restart;
 use crate::plan::round::Round;
 use crate::state::*;
+use crate::volume_data::directory_pins;
 use crate::volume_data::records::group::VolumeGroup;
 use crate::volume_data::records::start_decision::Reason;
 use crate::volume_data::records::{lookup, pins, placement};
@@ -23,7 +24,8 @@ pub fn waits_for_data(state: &ClusterState, service: &Service, slot: &[&Task], t
     }
     let mut records = group.volumes.iter();
     let record = records.find(|record| lookup::is_pinned(state, record));
-    let Some(node) = record.and_then(|record| state.nodes.get(&record.node_id)) else {
+    let node = record.and_then(|record| state.nodes.get(&record.node_id).map(|node| &**node));
+    let Some(node) = node.or_else(|| Some(directory_pins::find(state, task)?.node)) else {
         return false;
     };
     // A paused node keeps its tasks. If the update has stopped one there, it must not stop all the others too.
@@ -33,7 +35,7 @@ pub fn waits_for_data(state: &ClusterState, service: &Service, slot: &[&Task], t
         .and_then(|status| status.started_at);
     let was_stopped =
         |old: &&Task| old.ran_at.is_some() && old.failed_at.is_none() && old.stop_requested_at >= started_at;
-    restart::is_lost(Some(&**node))
+    restart::is_lost(Some(node))
         || node.spec.availability() == Availability::Pause && !slot.iter().any(was_stopped)
 }
 
@@ -55,8 +57,9 @@ pub fn is_ruled_out(state: &ClusterState, service: &Service, task: &Task) -> boo
 /// The time at which `skep.update.deadline` ends for a new task. A task that has waited for the node with its
 /// data gets the full time after that node's last change.
 pub fn deadline_end(round: &Round, task: &Task, deadline: Nanos) -> Timestamp {
-    let is_with_data = task.node_id.is_empty() || task.node_id == task.volume_node;
-    let node = round.state.nodes.get(&task.volume_node).filter(|_| is_with_data);
+    let data_node = directory_pins::find(round.state, task).map_or(&task.volume_node, |found| &found.node.id);
+    let is_with_data = task.node_id.is_empty() || task.node_id == *data_node;
+    let node = round.state.nodes.get(data_node).filter(|_| is_with_data);
     node.map_or(0, |node| round.delay_end(node.meta.updated_at, deadline))
         .max(round.delay_end(task.meta.created_at, deadline))
 }

@@ -18,6 +18,7 @@ use crate::placement_labels::SHARED_LABEL;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 use crate::volume_data::bind_mounts::is_within;
+use crate::volume_data::image_name::repository;
 use crate::volume_data::{affinity, local_volumes};
 
 /// Services of one stack that are created within this time come from one stack file.
@@ -245,32 +246,4 @@ fn were_created_together(one: &Service, other: &Service) -> bool {
         < DEPLOYMENT_PERIOD
         || one.first_deployment.is_some() && one.first_deployment == other.first_deployment;
     is_same_stack && is_same_deployment || one.import.is_some() && other.import.is_some()
-}
-
-/// The image's name without its tag, its digest and Docker Hub's default prefixes.
-fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-    let name = untagged.map_or(name, |(name, _)| name);
-    name.trim_start_matches("docker.io/")
-        .trim_start_matches("library/")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_repository_has_no_tag_and_no_digest() {
-        for image in [
-            "postgres",
-            "postgres:17@sha256:ab",
-            "docker.io/library/postgres:16",
-        ] {
-            assert_eq!(repository(image), "postgres");
-        }
-        for image in ["host:5000/db", "host:5000/db:1"] {
-            assert_eq!(repository(image), "host:5000/db");
-        }
-    }
 }

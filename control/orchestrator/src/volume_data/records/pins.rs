@@ -10,7 +10,7 @@ use skep_model::*;
 use super::lookup::{self, Affinity, LocalMount};
 use crate::host_ports::host_ports;
 use crate::state::*;
-use crate::volume_data::{affinity, local_volumes};
+use crate::volume_data::{affinity, directory_pins, local_volumes};
 use crate::{constraint, imported_services};
 
 /// Returns the volumes that determine where the task runs. Empty if the task is scheduled as in Swarm.
@@ -41,9 +41,9 @@ fn has_left(record: &VolumeRecord, node_id: &NodeId) -> bool {
     record.source() != VolumeSource::Adopt && record.previous_nodes.contains(node_id)
 }
 
-/// Whether the task has to run with the data of one of its volumes.
+/// Whether the task has to run with the data of one of its volumes, or with the database in a bind mount.
 pub fn is_pinned(state: &ClusterState, task: &Task) -> bool {
-    !task_records(state, task).is_empty()
+    !task_records(state, task).is_empty() || directory_pins::find(state, task).is_some()
 }
 
 /// Returns the volume that this mount pins the task to, regardless of the task's other mounts.
@@ -203,6 +203,9 @@ pub fn conflict(state: &ClusterState, task: &Task, record: &VolumeRecord) -> Opt
     if !may_run_on(state, task, &record.node_id) {
         return Some(Conflict::Constraints);
     }
+    if directory_pins::find(state, task).is_some_and(|directory| directory.node.id != record.node_id) {
+        return Some(Conflict::OtherVolumes);
+    }
     host_ports(&task.ports).next()?;
     // The tasks of a job free the port when they end.
     if task.job_iteration.is_none() && has_sibling_on(state, task, &record.node_id) {
@@ -265,8 +268,14 @@ pub fn owner_slots(state: &ClusterState, service: &Service) -> BTreeSet<u64> {
     let names = local_volumes::task_volumes(state, &lookup::placeholder(service, 1));
     let records = names.iter().flat_map(|name| local_volumes::named(state, name));
     let slots = records.flat_map(|record| slots_of(&record.owners, &service.spec.name));
+    let pins = state.directory_pins.by(By::Service, &service.spec.name);
+    let with_directory = pins.map(|pin| pin.slot).filter(|slot| {
+        let task = lookup::placeholder(service, *slot);
+        let is_per_slot = (directory_pins::directories(state, &task).iter()).any(|one| one.is_per_slot);
+        !is_per_slot && directory_pins::find(state, &task).is_some()
+    });
     // Only jobs have a slot 0. A job of this name may have existed earlier.
-    slots.filter(|slot| *slot != 0).collect()
+    slots.chain(with_directory).filter(|slot| *slot != 0).collect()
 }
 
 /// Ranks a slot for a scale-down, which removes the lowest rank first. 0 means that the slot is not pinned.
@@ -284,7 +293,8 @@ pub fn slot_rank(state: &ClusterState, task: &Task) -> usize {
     let owned = records.iter().filter(|record| record.owners.contains(&user));
     let service = state.services.get(&task.service_id);
     let has_label = service.is_some_and(|service| affinity::pinning_label(&service.spec).is_some());
-    2 * owned.count() + usize::from(has_label && !records.is_empty())
+    let has_directory = directory_pins::find(state, task).is_some();
+    2 * (owned.count() + usize::from(has_directory)) + usize::from(has_label && !records.is_empty())
 }
 
 /// Whether a task that is pinned to the volume is still supposed to run on `node_id`, although the volume is

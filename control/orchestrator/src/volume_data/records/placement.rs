@@ -11,12 +11,15 @@ use super::{assignments, candidates, duplicates, lookup, pins, service_groups, u
 use crate::host_ports::host_ports;
 use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::{ClusterState, occupies_slot, should_run};
+use crate::volume_data::directory_pins::{self, PinnedDirectory};
 use crate::volume_data::local_volumes::{self, NodeExclusion};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
     /// The volume that the task is pinned to. Only its node may run the task.
     pub record: Option<&'a VolumeRecord>,
+    /// The bind-mounted database that the task is pinned to. Only its node may run the task.
+    pub directory: Option<PinnedDirectory<'a>>,
     /// A user-facing reason if no node may run the task now.
     pub blocked: Option<String>,
     /// The nodes that must not get the task.
@@ -34,6 +37,7 @@ impl<'a> DataPlacement<'a> {
         let mut placement = DataPlacement {
             record: (pinned.or_else(|| awaited_volume(state, task)))
                 .or_else(|| service_groups::volume(state, service_group?)),
+            directory: directory_pins::find(state, task),
             blocked: None,
             exclusions: local_volumes::excluded_nodes(state, task),
         };
@@ -63,7 +67,15 @@ impl<'a> DataPlacement<'a> {
                     reason: conflict.error(),
                 }));
         }
-        if placement.record.is_none() {
+        match (placement.record, placement.directory) {
+            (Some(record), Some(directory)) if record.node_id != directory.node.id => {
+                let error = || split_error(state, record, directory);
+                placement.blocked.get_or_insert_with(error);
+            }
+            (None, None) => placement.directory = service_groups::directory(state, task),
+            _ => {}
+        }
+        if placement.node_id().is_none() {
             placement
                 .exclusions
                 .extend(service_groups::excluded_nodes(state, task));
@@ -73,7 +85,8 @@ impl<'a> DataPlacement<'a> {
 
     /// The only node that may run the task.
     pub fn node_id(&self) -> Option<&'a NodeId> {
-        self.record.map(|record| &record.node_id)
+        let of_record = self.record.map(|record| &record.node_id);
+        of_record.or(self.directory.map(|directory| &directory.node.id))
     }
 
     pub fn allows(&self, node_id: &NodeId) -> bool {
@@ -84,6 +97,19 @@ impl<'a> DataPlacement<'a> {
                 .iter()
                 .all(|exclusion| exclusion.node_id != node_id)
     }
+}
+
+/// The error of a task whose volume and whose bind-mounted database are on different nodes.
+fn split_error(state: &ClusterState, record: &VolumeRecord, directory: PinnedDirectory) -> String {
+    let (path, volume) = (&directory.pin.directory, &record.name);
+    let [from, to] = [&record.node_id, &directory.node.id].map(|id| candidates::node_reference(state, id));
+    format!(
+        "directory {path} is on {to}, but volume {volume} is on {from}. Choices: see which data exists: {}; or \
+         move the volume, which replaces any volume of that name on {to}: skep volume move {volume} --from {from} \
+         --to {to}; or if {from} has the current files of {path}, give up those on {to}: {}",
+        candidates::list_command(state, record),
+        directory_pins::choose_command(state, directory.pin, from)
+    )
 }
 
 /// The nodes that a task prefers because of its volumes, if it is not pinned to one.
@@ -126,6 +152,7 @@ impl<'a> DataPreference<'a> {
                 preference.others = live.map(|reader| &reader.node_id).collect();
             }
         }
+        preference.previous = directory_pins::preferred_node(state, task).or(preference.previous);
         preference
     }
 

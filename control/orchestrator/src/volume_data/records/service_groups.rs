@@ -9,6 +9,7 @@ use skep_model::*;
 use super::lookup;
 use crate::placement_labels::group;
 use crate::state::{By, ClusterState, node_name, should_run};
+use crate::volume_data::directory_pins::{self, PinnedDirectory};
 use crate::volume_data::local_volumes::{self, NodeExclusion};
 
 /// Returns the group of the task's service. A task of a global service cannot follow a group.
@@ -25,6 +26,13 @@ pub fn volume<'a>(state: &'a ClusterState, group: &str) -> Option<&'a VolumeReco
     // The label cannot list the volumes of single slots. It may also list a name that several nodes have.
     let used = tasks(state, group).flat_map(|task| lookup::slot_volumes(state, task));
     on_one_node(state, listed).or_else(|| on_one_node(state, used))
+}
+
+/// Returns the directory that another task of the group is pinned to, unless the task may not run there.
+pub fn directory<'a>(state: &'a ClusterState, task: &Task) -> Option<PinnedDirectory<'a>> {
+    let members = tasks(state, of_task(state, task)?);
+    let mut found = members.filter_map(|member| directory_pins::find(state, member));
+    found.find(|directory| lookup::allows(state, task, &directory.node.id))
 }
 
 /// Excludes all nodes but the one on which another task of the group runs.
