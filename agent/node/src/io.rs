@@ -4,6 +4,7 @@ pub mod assignment_cache;
 pub mod container_process;
 pub mod container_sockets;
 pub mod dynamic_ports;
+pub mod file_system;
 pub mod interface_record;
 pub mod local_networks;
 pub mod nat;

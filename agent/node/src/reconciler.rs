@@ -44,6 +44,7 @@ use crate::image_fetcher::ImageFetcher;
 
 mod call_limiter;
 mod channels;
+mod database_mounts;
 mod etc_files;
 mod events;
 mod inspections;
@@ -57,6 +58,7 @@ mod worker;
 
 use call_limiter::CallLimiter;
 pub use channels::Channels;
+use database_mounts::DatabaseMounts;
 use events::Event;
 use inspections::Inspections;
 use nat_removal::NatRemoval;
@@ -232,12 +234,15 @@ impl Reconciler {
         let mut engine_check_at = Instant::now() + ENGINE_CHECK_INTERVAL;
         let mut exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
         let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
+        let mut database_mounts = DatabaseMounts::default();
         loop {
             self.plain_databases.sync(&mut self.observed);
             let plan = self.step();
             self.report_database_servers();
             self.report_paused();
             self.report_old_data_root();
+            let reporter = &self.worker.channels.reporter;
+            database_mounts.sync(&self.observed.containers, &self.desired.borrow(), reporter);
             if self.worker.network().is_some() {
                 nat_removal.sync(&self.observed.containers, &self.desired.borrow());
             }

@@ -60,6 +60,7 @@ fn main() -> ExitCode {
                 suite::run_without_fixture(
                     &[
                         autolock_quorum::TESTS,
+                        volumes::bind_mounts::TESTS,
                         volumes::newest_data::TESTS,
                         volumes::older_data::TESTS,
                         volumes::one_name::TESTS,

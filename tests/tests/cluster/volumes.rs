@@ -6,6 +6,7 @@
 //! whose names contain one of the comma-separated words, such as `source-agent,at-sending`.
 
 mod backups;
+pub mod bind_mounts;
 pub mod dead_plugin;
 pub mod disk_full;
 mod fixture;

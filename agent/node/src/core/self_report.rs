@@ -8,15 +8,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use prost::Message;
 use skep_doctor::core::{closed_mesh, docker_rules};
 use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{
-    Address, Dsr, FullDisk, NodeDescription, NodeFinding, ProviderReport, TunnelKey, Unenforced,
+    Address, DatabaseMount, Dsr, FullDisk, NodeDescription, NodeFinding, ProviderReport, TunnelKey,
+    Unenforced,
 };
 
 use super::engine_outage::REPLACE_AFTER;
+
+/// Half of the max size of a description, and enough for about 2,000 databases.
+const MAX_DATABASES_BYTES: usize = 128 << 10;
 
 /// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the
 /// problems in this order.
@@ -162,6 +167,8 @@ pub struct SelfReport {
     pub unenforced: Option<Unenforced>,
     /// See [`NodeDescription::paused_tasks`].
     pub paused_tasks: Vec<String>,
+    /// See [`NodeDescription::databases`].
+    pub databases: BTreeSet<DatabaseMount>,
     /// See [`NodeDescription::unreachable_services`].
     pub unreachable_services: BTreeMap<String, u32>,
     /// See [`NodeDescription::address_conflicts`].
@@ -266,6 +273,16 @@ impl SelfReport {
         merged.collect()
     }
 
+    /// Limits the list of databases, because the managers refuse an oversized description.
+    fn reported_databases(&self) -> Vec<DatabaseMount> {
+        let mut bytes = 0;
+        let fitting = self.databases.iter().take_while(|database| {
+            bytes += database.encoded_len();
+            bytes <= MAX_DATABASES_BYTES
+        });
+        fitting.cloned().collect()
+    }
+
     /// A network that does not come up puts nothing in force.
     fn current_unenforced(&self) -> Option<Unenforced> {
         match self.problem(Component::NetworkStart) {
@@ -300,6 +317,7 @@ impl SelfReport {
                 full_disk: self.full_disk.clone(),
                 unenforced: self.current_unenforced(),
                 paused_tasks: self.paused_tasks.clone(),
+                databases: self.reported_databases(),
                 unreachable_services: self.unreachable_services.clone(),
                 address_conflicts: self.address_conflicts.clone(),
                 agent_version: skep_common::version::get().to_string(),

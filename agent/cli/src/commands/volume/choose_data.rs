@@ -13,7 +13,7 @@ use super::jobs::request;
 
 #[derive(Debug, clap::Args)]
 pub struct ChooseOptions {
-    /// The volume's name, or its id if several volumes have that name
+    /// The volume's name or a database's bind-mounted directory, or its id if that is ambiguous
     pub volume: String,
     /// node:NODE, copy, backup, backup:ID or empty. Without it, the candidates are listed
     candidate: Option<String>,
