@@ -42,6 +42,7 @@ mod updates;
 mod version_conflicts;
 mod volume_affinity;
 mod volume_backups;
+mod volume_clusters;
 mod volume_duplicates;
 mod volume_findings;
 mod volume_host_ports;

@@ -3,6 +3,7 @@
 pub mod affinity;
 pub mod backup_labels;
 pub mod bind_mounts;
+pub mod clusters;
 pub mod directory_pins;
 pub mod image_name;
 pub mod local_volumes;

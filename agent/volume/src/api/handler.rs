@@ -428,7 +428,7 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         let name = &service.spec.name;
         let label = backup_labels::BACKUP;
         ensure!(
-            !backup_labels::is_excluded_cluster(&service.spec) || job.recovery_point.is_some(),
+            !backup_labels::is_excluded_cluster(state, service) || job.recovery_point.is_some(),
             "service {name} is a cluster that replicates its own data, and an old copy could break it. The label {label}=true allows backups"
         );
     }

@@ -254,6 +254,9 @@ fn clusters_and_caches_are_excluded_with_a_reason() {
     create(&mut world, "store", &["members"], |spec| {
         spec.task.container.image = "etcd".to_string()
     });
+    create(&mut world, "peer", &[], |spec| {
+        spec.task.container.image = "etcd".to_string()
+    });
     create(&mut world, "helper", &["members", "own"], |_| ());
     create(&mut world, "quiet", &["cache"], |spec| {
         spec.labels

@@ -172,14 +172,11 @@ fn linked_volumes_share_one_replication_assigned_to_two_nodes() {
 }
 
 #[test]
-fn clusters_caches_and_labelled_services_are_excluded() {
+fn caches_and_labelled_services_are_excluded() {
     let reason = |world: World| {
         assert_eq!(copies(&world), Vec::<String>::new());
         policy::groups_on_node(&world.state, &"n1".into())[0].no_standby_reason()
     };
-    assert!(
-        reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("replicates its own data")
-    );
     assert!(reason(world(label(labels::REPLICATION, "false"))).contains("skep.volume.replication=false"));
     assert!(reason(world(label("skep.volume.affinity", "false"))).contains("affinity=false"));
 }

@@ -37,12 +37,12 @@ impl<'a> Policy<'a> {
                 continue;
             };
             let written = local_volumes::written_by(state, task);
-            let reason = exclusion(service, task);
+            let reason = exclusion(state, service, task);
             if reason.is_none() {
                 writers.push((&**service, task, written.clone()));
             }
             let reason = reason.unwrap_or_else(|| "no task writes to it".to_string());
-            if backup_labels::is_excluded_cluster(&service.spec) {
+            if backup_labels::is_excluded_cluster(state, service) {
                 cluster_volumes.extend(written.iter().map(|volume| (volume.clone(), reason.clone())));
             }
             let all = local_volumes::task_volumes(state, task).into_iter();

@@ -7,7 +7,8 @@ use skep_model::*;
 
 use crate::state::ClusterState;
 use crate::volume::moves::{MoveGroup, VolumeUsers};
-use crate::volume_data::backup_labels::{OFF, get, is_cluster};
+use crate::volume_data::backup_labels::{OFF, get};
+use crate::volume_data::clusters::replicates_itself;
 use crate::volume_data::local_volumes;
 use crate::volume_data::replication_labels as labels;
 
@@ -188,7 +189,7 @@ fn failed_precondition(
     let writes = |task: &Task| !local_volumes::written_by(state, task).is_empty();
     let user_reason = |(service, task): &(&Service, &Task)| {
         let name = &service.spec.name;
-        if is_cluster(&service.spec) && !labels::is_enabled(&service.spec) {
+        if replicates_itself(state, service) && !labels::is_enabled(&service.spec) {
             Some(format!(
                 "service {name} is a cluster that replicates its own data, and an old copy could break it"
             ))

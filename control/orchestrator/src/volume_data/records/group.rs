@@ -122,10 +122,10 @@ impl<'a> VolumeGroup<'a> {
             .collect();
         let is_saved = writers
             .iter()
-            .any(|(service, task)| exclusion(service, task).is_none());
+            .any(|(service, task)| exclusion(self.state, service, task).is_none());
         let is_cluster = writers
             .iter()
-            .any(|(service, _)| is_excluded_cluster(&service.spec));
+            .any(|(service, _)| is_excluded_cluster(self.state, service));
         writers.is_empty() || is_saved && !is_cluster
     }
 
