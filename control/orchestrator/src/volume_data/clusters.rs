@@ -68,6 +68,11 @@ pub fn replicates_itself(state: &ClusterState, service: &Service) -> bool {
     same.map(|other| servers(state, other).min(2)).sum::<u64>() > 1
 }
 
+/// Whether the service runs clustered software, with any number of servers.
+pub fn is_cluster(spec: &ServiceSpec) -> bool {
+    software_of(spec).is_some()
+}
+
 fn software_of(spec: &ServiceSpec) -> Option<Software> {
     let container = &spec.task.container;
     let path = container.image.split('@').next().unwrap_or_default();
