@@ -18,6 +18,8 @@ const DEFAULT_TRANSFER_DRAIN: Nanos = 60 * SECOND;
 
 /// The default of `--update-monitor` (swarmkit api/defaults/service.go).
 const DEFAULT_MONITOR: Nanos = 5 * SECOND;
+/// How far the monitor time outlasts an `--update-delay` that is at least as long as `--update-monitor`.
+const MONITOR_MARGIN: Nanos = SECOND;
 
 /// The settings of the current update or rollback.
 pub fn config(service: &Service) -> UpdateConfig {
@@ -29,11 +31,21 @@ pub fn config(service: &Service) -> UpdateConfig {
     config.unwrap_or_else(UpdateConfig::swarm_default)
 }
 
-/// How long a new task is monitored. If the task ends within this time, the update counts it as failed.
+/// The value of `--update-monitor`, or its default.
 pub fn monitor(config: &UpdateConfig) -> Nanos {
     match config.monitor {
         0 => DEFAULT_MONITOR,
         monitor => monitor,
+    }
+}
+
+/// How long a new task is monitored. If the task ends within this time, the update counts it as failed.
+///
+/// This time always outlasts `--update-delay`. Swarm extends it in the same way, but only for the last batch.
+pub fn monitor_time(config: &UpdateConfig) -> Nanos {
+    match monitor(config) {
+        monitor if monitor > config.delay => monitor,
+        _ => config.delay.saturating_add(MONITOR_MARGIN),
     }
 }
 

@@ -10,8 +10,9 @@
 //!
 //! Updates follow these rules, which `tests/updates.rs` tries to break:
 //! - The first task that a slot gets during an update is its *new task*. The update, the restart policy or a
-//!   drain may create it. If that task's node is lost within the monitor time (`--update-monitor`), the
-//!   slot's next task becomes the new task.
+//!   drain may create it. If that task's node is lost within the monitor time, the slot's next task becomes
+//!   the new task.
+//! - The *monitor time* is `--update-monitor`, or a second more than `--update-delay` if that is no shorter.
 //! - While `parallelism` slots are waiting for their new task to run or fail, the update stops no task in
 //!   another slot. A task that waits for its data does not count (`update/pinned.rs`).
 //! - With `start-first`, the update does not wait for an old task to end. That task keeps its reservations.
@@ -37,10 +38,6 @@ use crate::state::*;
 use crate::task_diff::is_up_to_date;
 use crate::volume_data::records::pins;
 use crate::{lifecycle, update_settings};
-
-/// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the
-/// delay plus this margin.
-const MONITOR_MARGIN: Nanos = SECOND;
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no
 /// update is under way.
@@ -164,7 +161,7 @@ impl<'a> Update<'a> {
     }
 
     /// Whether this update still has to create a task in the slot. Also true if the task that the update
-    /// created there had to stop, without having failed, within the `--update-monitor` period. `task` is the
+    /// created there had to stop, without having failed, within the monitor time. `task` is the
     /// slot's current task, or its newest task if the slot is vacant. False while `task` is a new task that
     /// was not lost.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
@@ -197,15 +194,15 @@ impl<'a> Update<'a> {
         })
     }
 
-    /// Whether a new task of this update had to stop before the end of its `--update-monitor` period,
-    /// although it had not failed.
+    /// Whether a new task of this update had to stop before the end of its monitor time, although it had not
+    /// failed.
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
         let stopped_at = match restart::replace_reason(round, new) {
             _ if !should_run(new) => new.stop_requested_at,
             Some(_) => Some(round.now),
             None => return false,
         };
-        let monitor = update_settings::monitor(&self.config);
+        let monitor = update_settings::monitor_time(&self.config);
         let monitored_until = new.ran_at.map(|at| at.saturating_add(monitor));
         new.failed_at.is_none() && monitored_until.is_none_or(|until| stopped_at.is_none_or(|at| at < until))
     }
@@ -285,12 +282,7 @@ impl<'a> Update<'a> {
 
     /// Whether the update's last new task has been monitored for long enough.
     fn is_over(&self, round: &mut Round) -> bool {
-        let monitor = update_settings::monitor(&self.config);
-        let monitor_time = if self.config.delay >= monitor {
-            self.config.delay.saturating_add(MONITOR_MARGIN)
-        } else {
-            monitor
-        };
+        let monitor_time = update_settings::monitor_time(&self.config);
         let settled = self.new_tasks.iter().filter_map(|t| settled_at(t));
         let Some(until) = settled.map(|at| round.delay_end(at, monitor_time)).max() else {
             return true;

@@ -163,6 +163,25 @@ fn a_single_replica_can_fail_an_update() {
     }
 }
 
+/// The monitor time is 5 s, and the delay 10 s. One task crashes, in the first slot or in the last.
+#[test]
+fn crash_within_the_delay_fails_an_update() {
+    for (lifetime, expected) in [
+        (7, UpdateState::RollbackCompleted),
+        (11, UpdateState::RollbackCompleted),
+        (12, UpdateState::Completed),
+    ] {
+        for slot in 0..2 {
+            let mut case = Scenario::plain(2);
+            case.update.delay = 10 * SECOND;
+            case.update.failure_action = FailureAction::Rollback.into();
+            case.courses = vec![TaskBehaviour::runs(); 8];
+            case.courses[slot] = TaskBehaviour::ends(lifetime);
+            assert_eq!(case.run(), expected, "slot {slot}, after {lifetime} s");
+        }
+    }
+}
+
 /// A `start-first` update of all slots at once. The node with this number is drained after `seconds`.
 fn start_first_with_drain(replicas: u64, node: usize, seconds: i64) -> Scenario {
     let mut case = Scenario::plain(replicas);

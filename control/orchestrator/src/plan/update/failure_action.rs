@@ -97,7 +97,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
 /// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `total_slots` is
 /// the number of tasks to replace. `new_tasks` is ordered by slot, and then by age.
 pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u64) -> Option<&'a Task> {
-    let monitor = update_settings::monitor(config);
+    let monitor = update_settings::monitor_time(config);
     let counts = |task: &&&Task| {
         let is_early = |failed_at: Timestamp| {
             task.ran_at

@@ -230,7 +230,7 @@ impl UpdateChecker {
     /// Whether more new tasks failed than the service allows.
     fn has_failed(&self, service: &Service, now: Timestamp) -> bool {
         let config = update_settings::config(service);
-        let monitor = update_settings::monitor(&config);
+        let monitor = monitor_time(&config);
         let slots = service.update_progress.map_or(1, |p| p.slots.max(1));
         let fails = |home: &&OwnedSlot| {
             let tasks = self.new_tasks(home, monitor, now);
@@ -243,7 +243,7 @@ impl UpdateChecker {
 
     fn check_completed(&self, state: &ClusterState, now: Timestamp) {
         let service = service(state);
-        let monitor = update_settings::monitor(&update_settings::config(service));
+        let monitor = monitor_time(&update_settings::config(service));
         assert!(!self.has_failed(service, now), "a failed update is complete");
         for home in &self.outdated {
             let tasks = self.new_tasks(home, monitor, now);
@@ -271,7 +271,7 @@ impl UpdateChecker {
             );
             return;
         }
-        let monitor = update_settings::monitor(&update_settings::config(service));
+        let monitor = monitor_time(&update_settings::config(service));
         let tasks = self.new_tasks(&life.home, monitor, now);
         // A slot that was up to date when the update began can still lose its task and get a new one.
         // `outdated` omits such slots.
@@ -314,6 +314,12 @@ impl TaskHistory {
         let in_time = |failed: Timestamp| self.ran.is_none_or(|ran| failed - ran <= monitor);
         self.failed.is_some_and(in_time)
     }
+}
+
+/// A new task is monitored for `--update-monitor`, and until a second after `--update-delay`. All times in a
+/// scenario are whole seconds.
+fn monitor_time(config: &UpdateConfig) -> Nanos {
+    update_settings::monitor(config).max(config.delay + SECOND)
 }
 
 fn service(state: &ClusterState) -> &Service {
