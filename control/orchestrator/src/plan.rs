@@ -24,6 +24,7 @@ mod time;
 mod update;
 mod volume_moves;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
@@ -65,6 +66,8 @@ pub fn plan(
         touched: BTreeSet::new(),
         service_id: ServiceId::NONE,
         job_iteration: None,
+        cached_loads: &skip_cache.loads,
+        loads: OnceCell::new(),
     };
     if let Some(until) = floating_ip::managers_stale_until(state, time) {
         round.wake_at(until);
@@ -95,11 +98,11 @@ pub fn plan(
         &services,
         dirty.is_all() || skip_cache.have_nodes_changed(state),
     );
-    rebalance::rebalance(&mut round, &services, failures, &skip_cache.loads);
+    rebalance::rebalance(&mut round, &services, failures);
     round.service_id = ServiceId::NONE;
     gateway::connect(&mut round);
     allocate(&mut round, &waiting);
-    schedule::schedule(&mut round, &waiting, failures, &skip_cache.loads);
+    schedule::schedule(&mut round, &waiting, failures);
     task_reaper::reap(&mut round, &services);
     round.plan.steps.truncate(MAX_STEPS_PER_ROUND);
     round.plan

@@ -1,6 +1,7 @@
 //! Decides which node can take a task, and which of those nodes is best. `plan/schedule.rs` applies that to
 //! the pending tasks.
 
+pub(crate) mod claims;
 pub(crate) mod decision_tree;
 pub(crate) mod explain;
 pub(crate) mod filter;

@@ -14,7 +14,6 @@ use super::update;
 use crate::placement_labels;
 use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
-use crate::scheduler::node_loads::Loads;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 use crate::task_failures::FailureTracker;
@@ -23,12 +22,7 @@ use crate::volume_data::directory_pins;
 /// Rebalancing of a service pauses for this long after a moved task has failed.
 const FAILURE_BACKOFF: Nanos = 600 * SECOND;
 
-pub fn rebalance<'a>(
-    round: &mut Round<'a, '_>,
-    services: &Services<'a>,
-    failures: &FailureTracker,
-    loads: &Loads,
-) {
+pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failures: &FailureTracker) {
     let mut candidates = Vec::new();
     for (id, slots) in &services.0 {
         round.service_id = id;
@@ -42,7 +36,7 @@ pub fn rebalance<'a>(
     if candidates.is_empty() {
         return;
     }
-    let nodes = loads.updated(round.state).node_infos(round.state);
+    let nodes = round.loads().node_infos(round.state);
     let failures = failures.by_version(round.now);
     for (service, slots) in candidates {
         let mut tasks: Vec<&Task> = slots

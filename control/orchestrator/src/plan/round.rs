@@ -1,11 +1,13 @@
 //! The data that all planners share in one planning round: the tasks of each service, and the plan that is
 //! being built.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
 use super::time::PlanTime;
+use crate::scheduler::node_loads::Loads;
 use crate::state::*;
 
 /// The maximum number of steps in one Raft log entry.
@@ -75,6 +77,9 @@ pub struct Round<'a, 'n> {
     /// The iteration number of the run that is being planned. It is set only for a service with a schedule,
     /// which may have several runs at a time.
     pub job_iteration: Option<u64>,
+    /// The nodes' loads in an earlier state. [`Round::loads`] brings them up to date.
+    pub cached_loads: &'a Loads,
+    pub loads: OnceCell<Loads>,
 }
 
 impl<'a> Round<'a, '_> {
@@ -117,6 +122,11 @@ impl<'a> Round<'a, '_> {
             let existing = self.plan.wakeups.entry(self.service_id.clone());
             existing.and_modify(|at| *at = when.min(*at)).or_insert(when);
         }
+    }
+
+    /// The nodes' loads before this round's steps.
+    pub fn loads(&self) -> &Loads {
+        self.loads.get_or_init(|| self.cached_loads.updated(self.state))
     }
 
     pub fn node(&self, task: &Task) -> Option<&'a Node> {

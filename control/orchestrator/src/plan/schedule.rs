@@ -1,7 +1,8 @@
 //! Finds a node for every pending task. `scheduler/filter.rs` decides which nodes can take the task ("no
 //! suitable node"). `scheduler/decision_tree.rs` picks one of those nodes. `scheduler/node_info.rs` counts
-//! the resources that a node has left. In the common case, `fast_path_nodes` first narrows the choice to the
-//! least loaded nodes, which `scheduler/node_loads.rs` keeps in order.
+//! the resources that a node has left, and `scheduler/claims.rs` keeps some for replaced slots. In the common
+//! case, `fast_path_nodes` first narrows the choice to the least loaded nodes, which `scheduler/node_loads.rs`
+//! keeps in order.
 //!
 //! In Swarm: swarmkit manager/scheduler.
 
@@ -15,19 +16,14 @@ use crate::scheduler::decision_tree::{DecisionTree, NodeRank};
 use crate::scheduler::filter::{self, Filter, TaskFilters};
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::node_loads::Loads;
-use crate::scheduler::pinned;
+use crate::scheduler::{claims, pinned};
 use crate::state::ClusterState;
 use crate::task_failures::FailureTracker;
 use crate::volume_data::records::lookup::{self, LocalMount};
 use crate::volume_data::records::{duplicates, pins};
 use crate::volume_data::{directory_pins, local_volumes};
 
-pub(super) fn schedule<'a>(
-    round: &mut Round<'a, '_>,
-    waiting: &[&'a Task],
-    failures: &FailureTracker,
-    loads: &Loads,
-) {
+pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], failures: &FailureTracker) {
     let is_pending = |task: &&Task| task.status.state == TaskState::Pending;
     let pending = waiting.iter().copied().filter(is_pending);
     let mut pending: Vec<&'a Task> = pending.filter(|t| !round.touched.contains(&t.id)).collect();
@@ -56,16 +52,30 @@ pub(super) fn schedule<'a>(
             &t.id,
         )
     });
-    let mut loads = loads.updated(round.state);
+    let mut loads = round.loads().clone();
+    let mut claims = claims::find(round.state, &loads, waiting, |task| {
+        claim_priority(round.state, task)
+    });
+    let claimed_nodes: BTreeMap<&TaskId, &NodeId> = claims
+        .iter()
+        .flat_map(|(node_id, tasks)| tasks.keys().map(move |id| (*id, *node_id)))
+        .collect();
     for service_id in BTreeSet::from_iter(pending.iter().map(|task| &task.service_id)) {
         loads.mark_replaced(round.state, service_id);
     }
     let failures = failures.by_version(round.now);
-    for tasks in groups(round.state, pending) {
+    for tasks in groups(round.state, pending, |task| claimed_nodes.contains_key(&task.id)) {
         if round.plan.steps.len() >= MAX_STEPS_PER_ROUND {
             return;
         }
-        let filters = TaskFilters::new(round.state, tasks[0], &failures);
+        // The tasks of a group are interchangeable, so each may use the room that another has claimed.
+        for task in &tasks {
+            if let Some(on_node) = claimed_nodes.get(&task.id).and_then(|id| claims.get_mut(*id)) {
+                on_node.remove(&task.id);
+            }
+        }
+        let mut filters = TaskFilters::new(round.state, tasks[0], &failures);
+        filters.claims = lacks_priority(tasks[0]).then_some(&claims);
         if let Some(reason) = filters.blocked_reason() {
             for task in tasks {
                 explain(round, task, reason.to_string());
@@ -80,6 +90,15 @@ pub(super) fn schedule<'a>(
         if !free.is_empty() {
             schedule_unpinned(round, &filters, &mut loads, &free);
         }
+    }
+}
+
+/// The order in which tasks claim their slots' nodes, or `None` if the task may not. The new tasks of an update
+/// may. So may pinned tasks, or a new task could claim the room that they need.
+fn claim_priority(state: &ClusterState, task: &Task) -> Option<Turn> {
+    match Turn::of(state, task) {
+        turn @ Turn::Pinned(_) => Some(turn),
+        _ => (task.update != 0).then_some(Turn::Independent),
     }
 }
 
@@ -137,8 +156,12 @@ impl Turn {
 
 /// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest
 /// group comes first. Tasks with different volumes, or with data on different nodes, are put in separate
-/// groups, because they may fit different nodes.
-fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>> {
+/// groups, because they may fit different nodes. So are tasks with and without a claim.
+fn groups<'a>(
+    state: &ClusterState,
+    pending: Vec<&'a Task>,
+    has_claim: impl Fn(&Task) -> bool,
+) -> Vec<Vec<&'a Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut group_indexes = BTreeMap::new();
     for task in pending {
@@ -156,6 +179,7 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
                 &task.service_id,
                 task.spec_version,
                 data,
+                has_claim(task),
                 imported_services::pinned_node(state, task),
             ))
             .or_insert_with(|| {

@@ -122,9 +122,16 @@ impl SkipCache {
             }
         }
         // A task that waits for its data depends on a node and on volumes that its service has no task on.
+        // An update with a pending task depends on the room that other services leave.
+        let is_updating = |id| {
+            state
+                .services
+                .get(id)
+                .is_some_and(|s| s.update_state().is_in_progress())
+        };
         let waiting = state.tasks.marked(By::Waiting);
-        let with_mounts = waiting.filter(|task| !task.spec.container.mounts.is_empty());
-        services.extend(with_mounts.map(|task| &task.service_id));
+        let dependent = waiting.filter(|t| !t.spec.container.mounts.is_empty() || is_updating(&t.service_id));
+        services.extend(dependent.map(|task| &task.service_id));
         let users = before
             .volumes
             .changed(&state.volumes)

@@ -66,11 +66,14 @@ fn active_update(service: &Service) -> u64 {
 
 /// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks that
 /// the current update created stay too, because the update's result is computed from them. If N restart
-/// attempts are allowed, the last N failed attempts also stay.
+/// attempts are allowed, the last N failed attempts also stay. While an update's task waits for a node, its
+/// predecessor stays, which tells whether the slot had a node, and which.
 fn prune_history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], retain: usize, service: &Service) {
     let Some((newest, older)) = slot.split_last() else {
         return;
     };
+    let is_pending = newest.update != 0 && should_run(newest) && !is_assigned(newest);
+    let predecessor = older.last().filter(|_| is_pending).map(|task| &task.id);
     let update = active_update(service);
     let mut surplus = slot.len().saturating_sub(retain);
     let limit = match max_attempts(service) {
@@ -91,7 +94,7 @@ fn prune_history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], retain: usize
         // belongs to an earlier run of the job.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
         let is_history = is_done || !should_run(task) && (has_ended(task) || !is_assigned(task));
-        if is_new || !is_history || task.desired_state >= TaskState::Remove {
+        if is_new || predecessor == Some(&task.id) || !is_history || task.desired_state >= TaskState::Remove {
             continue;
         }
         surplus -= 1;

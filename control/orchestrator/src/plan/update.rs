@@ -15,6 +15,10 @@
 //! - The *monitor time* is `--update-monitor`, or a second more than `--update-delay` if that is no shorter.
 //! - While `parallelism` slots are waiting for their new task to run or fail, the update stops no task in
 //!   another slot. A task that waits for its data does not count (`update/pinned.rs`).
+//! - Nor does a slot count that has no node, unless the update took its node away. The update then replaces only
+//!   slots whose new task fits (`update/unplaced.rs`). If none is left that does, the slot counts again.
+//! - In a recognized cluster, every pending member counts, because the others may just have a quorum.
+//! - A replaced slot has first claim on its node (`scheduler/claims.rs`).
 //! - With `start-first`, the update does not wait for an old task to end. That task keeps its reservations.
 //! - Pinned slots come last, because they have only one node to run on. Last of all come those whose node the
 //!   new constraints rule out. They block only each other, so the update does not stop them all.
@@ -26,16 +30,19 @@
 mod failure_action;
 mod order;
 mod pinned;
+mod unplaced;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
+use super::engine_outage;
+use super::restart::{self, ReplaceReason};
 use super::round::{Round, Slots, tasks_at};
 use super::slot::{self, SlotState};
-use super::{engine_outage, restart};
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
+use crate::volume_data::backup_labels::is_cluster;
 use crate::volume_data::records::pins;
 use crate::{lifecycle, update_settings};
 
@@ -55,11 +62,16 @@ pub struct Update<'a> {
     /// The current tasks of the slots that still need a new task. Slots without a running task come first,
     /// because replacing them causes no downtime.
     outdated: Vec<&'a Task>,
-    /// The number of further slots that need a new task. They get it when `outdated` is empty, or when their
-    /// Engine returns.
+    /// The number of further slots that need a new task. They get it when `outdated` is empty, when their
+    /// Engine returns, or when it fits.
     postponed: usize,
     /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
+    /// The ids of the `waiting` tasks whose slot had no node. They may wait for one as long as the update goes on.
+    displaced: BTreeSet<&'a TaskId>,
+    /// The number of new tasks in such slots that fit on no node. They cannot fail, so the failure ratio leaves
+    /// them out.
+    unplaced: u64,
     /// The number of slots whose task is being replaced now. These slots count against
     /// `--update-parallelism`.
     in_flight: usize,
@@ -87,6 +99,8 @@ impl<'a> Update<'a> {
             outdated: Vec::new(),
             postponed: 0,
             waiting: Vec::new(),
+            displaced: BTreeSet::new(),
+            unplaced: 0,
             in_flight: 0,
             batch: BTreeSet::new(),
         };
@@ -130,7 +144,102 @@ impl<'a> Update<'a> {
             (is_served(key), pins::slot_rank(round.state, t) > 0, key)
         });
         update.postpone_ruled_out_slots(round.state);
+        if !is_cluster(&service.spec) {
+            update.skip_unplaced_slots(round, slots, states);
+        } else if update.outdated.first().is_some_and(|t| is_served(slot_key_of(t))) {
+            update.await_pending_members(states);
+        }
         update
+    }
+
+    /// Stops waiting for slots that had no node and get none, provided that the new spec fits elsewhere.
+    fn skip_unplaced_slots(
+        &mut self,
+        round: &Round,
+        slots: &Slots<'a>,
+        states: &BTreeMap<SlotKey<'a>, SlotState<'a>>,
+    ) {
+        let service = self.service;
+        let slot_of = |task: &'a Task| tasks_at(slots, slot_key_of(task));
+        let mut skipped = BTreeSet::new();
+        for &task in &self.waiting {
+            if unplaced::had_no_node(round, slot_of(task), task) {
+                self.displaced.insert(&task.id);
+                if unplaced::fits_nowhere(round, task) {
+                    skipped.insert(&task.id);
+                    self.unplaced += u64::from(self.is_new(task));
+                }
+            }
+        }
+        if skipped.is_empty() {
+            return;
+        }
+        if self.outdated.is_empty() {
+            let mut tasks = states
+                .values()
+                .filter_map(SlotState::task)
+                .chain(self.new_tasks.iter().copied());
+            if !tasks.any(|t| is_assigned(t) && is_up_to_date(service, t, round.node(t))) {
+                return;
+            }
+        } else {
+            let outdated = self.outdated.iter().copied();
+            let fitting = outdated.filter(|&t| unplaced::can_replace(round, service, slot_of(t), t));
+            let next: Vec<&Task> = fitting.take(self.parallelism()).collect();
+            if next.is_empty() {
+                return;
+            }
+            self.postponed += self.outdated.len() - next.len();
+            self.outdated = next;
+        }
+        self.waiting.retain(|task| !skipped.contains(&task.id));
+    }
+
+    /// Waits for all slots whose task has not run yet, also if the update did not create that task.
+    fn await_pending_members(&mut self, states: &BTreeMap<SlotKey<'a>, SlotState<'a>>) {
+        let known = self.waiting.iter().chain(&self.outdated);
+        let known: BTreeSet<&TaskId> = known.map(|task| &task.id).collect();
+        for state in states.values() {
+            match *state {
+                SlotState::Unchanged(task) if settled_at(task).is_none() && !known.contains(&task.id) => {
+                    self.waiting.push(task);
+                    self.displaced.insert(&task.id);
+                }
+                // The slot's pending task exists only in the next round.
+                SlotState::Replaced(task, ReplaceReason::NodeLost) if !known.contains(&task.id) => {
+                    self.postponed += std::mem::take(&mut self.outdated).len();
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the `waiting` tasks, each with the time by which it must run.
+    fn deadlines(&self, round: &Round) -> Vec<(&'a Task, Timestamp)> {
+        let deadline = update_settings::deadline(self.service);
+        let monitor_time = update_settings::monitor_time(&self.config);
+        // A displaced task may get a node at any step of the update, and then needs the full time.
+        let steps = self.new_tasks.iter().map(|task| match settled_at(task) {
+            Some(at) => round.delay_end(at, monitor_time.saturating_add(deadline)),
+            None => round.delay_end(task.meta.created_at, deadline),
+        });
+        let extended = steps.max().unwrap_or(0);
+        let with_deadline = |&task: &&'a Task| {
+            let earliest = if self.displaced.contains(&task.id) {
+                extended
+            } else {
+                0
+            };
+            (task, pinned::deadline_end(round, task, deadline).max(earliest))
+        };
+        self.waiting.iter().map(with_deadline).collect()
+    }
+
+    fn parallelism(&self) -> usize {
+        match usize::try_from(self.config.parallelism) {
+            Ok(0) | Err(_) => usize::MAX,
+            Ok(number) => number,
+        }
     }
 
     /// While other slots need a new task, leaves out the slots that the constraints keep from their data.
@@ -218,19 +327,17 @@ impl<'a> Update<'a> {
             self.total_slots = self.remaining() as u64;
             failure_action::begin(round, self.service, self.total_slots);
         }
-        let failed = failure_action::failed(&self.config, &self.monitored, self.total_slots);
-        if failure_action::stop(round, self.service, failed, &self.waiting) {
+        let placed_slots = self.total_slots.saturating_sub(self.unplaced);
+        let failed = failure_action::failed(&self.config, &self.monitored, placed_slots);
+        let deadlines = self.deadlines(round);
+        if failure_action::stop(round, self.service, failed, &deadlines) {
             return true;
         }
         let waiting = self.waiting.iter().map(|task| slot_key_of(task));
         let mut busy_slots: BTreeSet<SlotKey> = waiting.collect();
         busy_slots.extend(self.delayed_slots(round));
         self.in_flight = busy_slots.len();
-        let parallelism = match usize::try_from(self.config.parallelism) {
-            Ok(0) | Err(_) => usize::MAX,
-            Ok(number) => number,
-        };
-        let free = parallelism.saturating_sub(self.in_flight);
+        let free = self.parallelism().saturating_sub(self.in_flight);
         self.batch = self.outdated.iter().take(free).map(|t| &t.id).collect();
         false
     }

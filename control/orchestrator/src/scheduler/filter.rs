@@ -100,7 +100,12 @@ fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
     format!("no suitable node ({})", texts.join("; "))
 }
 
+/// For each node, the unassigned tasks for which other tasks must leave room (`claims.rs`).
+pub type Claims<'a> = BTreeMap<&'a NodeId, BTreeMap<&'a TaskId, &'a Task>>;
+
 pub struct TaskFilters<'a> {
+    /// The claims of other tasks. They count against a node's capacity, but not for spreading.
+    pub claims: Option<&'a Claims<'a>>,
     pub service_id: &'a ServiceId,
     pub generic: &'a [GenericResource],
     /// Whether tasks are packed onto few nodes instead of being spread.
@@ -137,6 +142,7 @@ impl<'a> TaskFilters<'a> {
         let with_data = constraints.as_ref().zip(data_node);
         let unpinned = with_data.filter(|(all, node)| local_volumes::is_unpinned(state, task, all, node));
         TaskFilters {
+            claims: None,
             unpinned_on: unpinned.map(|(_, node)| &node.id),
             data,
             preference: DataPreference::for_task(state, task),
@@ -256,9 +262,25 @@ impl<'a> TaskFilters<'a> {
 
     /// The filters that the node fails, in the order of [`Filter`].
     pub fn failed_filters(&self, info: &NodeInfo) -> impl Iterator<Item = Filter> {
+        let claimed = self.with_claims(info);
         NODE_FILTERS
             .into_iter()
-            .filter(|filter| !self.passes(*filter, info))
+            .filter(move |filter| !self.passes(*filter, claimed.as_ref().unwrap_or(info)))
+    }
+
+    /// Like [`TaskFilters::fits`], but also false if the task is pinned to another node.
+    pub fn accepts(&self, info: &NodeInfo) -> bool {
+        self.pinned_node(self.task).is_none_or(|id| *id == info.node.id) && self.fits(info).is_ok()
+    }
+
+    /// The node as if the tasks that claim it were assigned. `None` if it has no claims.
+    fn with_claims<'n>(&self, info: &NodeInfo<'n>) -> Option<NodeInfo<'n>> {
+        let tasks = self.claims?.get(&info.node.id)?;
+        let mut info = info.clone();
+        for task in tasks.values() {
+            info.reserve(task);
+        }
+        Some(info)
     }
 
     pub fn fits(&self, info: &NodeInfo) -> Result<(), Filter> {
@@ -267,6 +289,8 @@ impl<'a> TaskFilters<'a> {
 
     /// Checks only the filters whose result can change when the node gets another task.
     pub fn check_capacity(&self, info: &NodeInfo) -> Result<(), Filter> {
+        let claimed = self.with_claims(info);
+        let info = claimed.as_ref().unwrap_or(info);
         let filters = [Filter::Resources, Filter::HostPort, Filter::MaxReplicas];
         let failed = filters.into_iter().find(|filter| !self.passes(*filter, info));
         failed.map_or(Ok(()), Err)

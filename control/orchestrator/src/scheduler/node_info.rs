@@ -15,6 +15,7 @@ use crate::shared_map::SharedMap;
 use crate::state::*;
 
 /// A node with its [`Load`].
+#[derive(Clone)]
 pub struct NodeInfo<'a> {
     pub node: &'a Node,
     pub(super) load: Arc<Load>,
@@ -54,6 +55,11 @@ impl Deref for NodeInfo<'_> {
 impl<'a> NodeInfo<'a> {
     /// Computes a node's load from its live tasks. Returns `None` if the state has no such node.
     pub fn new(state: &'a ClusterState, node_id: &NodeId) -> Option<NodeInfo<'a>> {
+        NodeInfo::without(state, node_id, &[])
+    }
+
+    /// Like [`NodeInfo::new`], as if the tasks in `ended` had ended.
+    pub fn without(state: &'a ClusterState, node_id: &NodeId, ended: &[&Task]) -> Option<NodeInfo<'a>> {
         let node = state.nodes.get(node_id)?;
         let description = node.description.as_ref();
         let load = Arc::new(Load {
@@ -67,9 +73,17 @@ impl<'a> NodeInfo<'a> {
         });
         let mut info = NodeInfo { node, load };
         for task in state.tasks.by(By::LiveOn, node_id) {
-            info.add(task, &task.generic);
+            if ended.iter().all(|other| other.id != task.id) {
+                info.add(task, &task.generic);
+            }
         }
         Some(info)
+    }
+
+    /// Adds a task that is not assigned yet.
+    pub fn reserve(&mut self, task: &Task) {
+        let generic = self.generic.choose(reserved_generic(&task.spec));
+        self.add(task, &generic);
     }
 
     /// Adds a task to the node's totals. A stopping task still holds its reservations and ports, but is not

@@ -3,6 +3,7 @@
 
 mod checker;
 mod scenario;
+mod unplaced;
 
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -4,7 +4,6 @@
 
 use skep_model::*;
 
-use super::pinned;
 use crate::health_check_errors::without_output;
 use crate::plan::round::Round;
 use crate::state::slot_key_of;
@@ -60,10 +59,15 @@ pub fn complete(round: &mut Round, service: &Service) {
     set_status(round, service, status, SetUpdateStatus::default());
 }
 
-/// Pauses the update or rolls it back if too many tasks have failed, or if a `waiting` task takes too long to
-/// start. `failed` is the task that failed last if there are too many failures, and `None` otherwise (see the
-/// function [`failed`]). Returns whether the update was stopped.
-pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting: &[&Task]) -> bool {
+/// Pauses the update or rolls it back if too many tasks have failed, or if a `waiting` task does not run by
+/// its deadline. `failed` is the task that failed last if there are too many failures, and `None` otherwise
+/// (see the function [`failed`]). Returns whether the update was stopped.
+pub fn stop(
+    round: &mut Round,
+    service: &Service,
+    failed: Option<&Task>,
+    waiting: &[(&Task, Timestamp)],
+) -> bool {
     let action = update_settings::config(service).failure_action();
     if action != FailureAction::Continue
         && let Some(task) = failed
@@ -73,8 +77,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
         return true;
     }
     let deadline = update_settings::deadline(service);
-    for task in waiting {
-        let until = pinned::deadline_end(round, task, deadline);
+    for &(task, until) in waiting {
         if until > round.now {
             round.wake_at(until);
             continue;

@@ -214,7 +214,9 @@ impl UpdateChecker {
                 false => **before,
             };
             let mut since = self.lives[first..].iter().filter(|life| life.home == **home);
-            !serves.contains(*home) && !since.any(|life| life.ran.is_some() || life.failed.is_some())
+            !serves.contains(*home)
+                && !lacks_node(state, home)
+                && !since.any(|life| life.ran.is_some() || life.failed.is_some())
         };
         let empty = self.emptied.iter().filter(is_empty).count() as u64;
         assert!(
@@ -251,7 +253,7 @@ impl UpdateChecker {
                 panic!("{home:?} was forgotten");
             };
             assert!(
-                last.fails_update(monitor) || last.is_proven(monitor, now),
+                last.fails_update(monitor) || last.is_proven(monitor, now) || lacks_node(state, home),
                 "{last:?} was not watched to the end"
             );
         }
@@ -324,6 +326,37 @@ fn monitor_time(config: &UpdateConfig) -> Nanos {
 
 fn service(state: &ClusterState) -> &Service {
     &state.services["web"]
+}
+
+/// Whether the slot's task is pending because all nodes are full, and the update did not stop its predecessor
+/// on a node that still works.
+fn lacks_node(state: &ClusterState, home: &OwnedSlot) -> bool {
+    let placement = service(state).spec.task.placement.as_ref();
+    let limit = placement.map_or(0, |p| p.max_replicas);
+    let is_full = |node: &NodeId| {
+        let tasks = state.tasks.values().filter(|t| t.node_id == *node);
+        limit != 0
+            && tasks
+                .filter(|t| t.stop_requested_at.is_none_or(|_| !has_ended(t)))
+                .count() as u64
+                >= limit
+    };
+    // Ids rise with time.
+    let mut slot = state
+        .tasks
+        .values()
+        .filter(|t| slot_of(t) == *home)
+        .collect::<Vec<_>>()
+        .into_iter()
+        .rev();
+    slot.next().is_some_and(|task| !is_assigned(task))
+        && slot
+            .next()
+            .is_some_and(|old| !is_assigned(old) || !takes_part(state, &old.node_id))
+        && state
+            .nodes
+            .keys()
+            .all(|node| !takes_part(state, node) || is_full(node))
 }
 
 fn takes_part(state: &ClusterState, node: &str) -> bool {

@@ -72,9 +72,13 @@ pub struct Scenario {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub restart: RestartPolicy,
+    /// The limit of tasks on one node, or 0.
+    pub max_replicas: u64,
     /// The behaviours of the tasks that are created after the update begins. Tasks take entries in order, and
     /// the list wraps around.
     pub courses: Vec<TaskBehaviour>,
+    /// Whether tasks with the original spec, as in a rollback, run well whatever `courses` says.
+    pub is_old_spec_healthy: bool,
     /// The disturbances during the update. Each entry has a time in seconds, a node's number, and the event
     /// on that node.
     pub disturbances: Vec<(i64, usize, Disturbance)>,
@@ -139,9 +143,12 @@ pub fn any_scenario() -> impl Strategy<Value = Scenario> {
         restart,
         courses,
         disturbances,
+        select(vec![0, 0, 1, 2]),
     )
         .prop_map(
-            |(nodes, mode, update, rollback, restart, courses, disturbances)| Scenario {
+            |(nodes, mode, update, rollback, restart, courses, disturbances, max_replicas)| Scenario {
+                max_replicas,
+                is_old_spec_healthy: false,
                 nodes,
                 mode,
                 update,
@@ -164,6 +171,8 @@ impl Scenario {
             update: UpdateConfig::swarm_default(),
             rollback: UpdateConfig::swarm_default(),
             restart: RestartPolicy::default(),
+            max_replicas: 0,
+            is_old_spec_healthy: false,
             courses: vec![TaskBehaviour::runs()],
             disturbances: Vec::new(),
         }
@@ -175,6 +184,9 @@ impl Scenario {
         spec.update = Some(self.update);
         spec.rollback = Some(self.rollback);
         spec.task.restart = Some(self.restart.clone());
+        if matches!(self.mode, ServiceMode::Replicated(_)) {
+            spec.task.placement.get_or_insert_default().max_replicas = self.max_replicas;
+        }
         let labels = &mut spec.labels;
         labels.insert("skep.update.deadline".into(), format!("{DEADLINE}s"));
         spec
@@ -195,7 +207,7 @@ impl Scenario {
         }));
         world.settle();
         let mut machines = Machines {
-            courses: &self.courses,
+            case: self,
             old: world.next_id,
             begun: BTreeMap::new(),
             next: None,
@@ -284,7 +296,7 @@ fn settle(world: &mut World, machines: &mut Machines, checker: &mut UpdateChecke
 }
 
 struct Machines<'a> {
-    courses: &'a [TaskBehaviour],
+    case: &'a Scenario,
     /// The number of the last task that was created before the update. Tasks up to this number stay healthy.
     old: u32,
     /// When each task's desired state became RUNNING.
@@ -313,9 +325,11 @@ impl Machines<'_> {
 
     fn behaviour_of(&self, task: &Task) -> TaskBehaviour {
         let number: u32 = task.id.trim_start_matches('t').parse().expect("a number");
+        let courses = &self.case.courses;
+        let is_healthy = self.case.is_old_spec_healthy && task.spec.force_update == 0;
         match number.checked_sub(self.old + 1) {
-            Some(number) => self.courses[number as usize % self.courses.len()],
-            None => TaskBehaviour::runs(),
+            Some(number) if !is_healthy => courses[number as usize % courses.len()],
+            _ => TaskBehaviour::runs(),
         }
     }
 
