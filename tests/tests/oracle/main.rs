@@ -4,7 +4,7 @@
 //! `resolver.rs` the forwarding of DNS queries, and `host_configurations.rs` the effect of an administrator's
 //! rules. `partial_faults.rs` breaks nodes in part. `gwbridge.rs` checks that Skep restores the bridge that
 //! Swarm needs. `volume_setups.rs` runs ordinary stacks with volumes. `docker_settings.rs` compares the settings
-//! that close host ports.
+//! that close host ports, and `generated_updates.rs` how updates end.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
@@ -12,6 +12,7 @@ mod compare;
 mod container_probes;
 mod docker_settings;
 mod fuzz;
+mod generated_updates;
 mod gwbridge;
 mod host_configurations;
 mod http;
@@ -238,6 +239,7 @@ fn main() -> ExitCode {
         gate("stacks", stacks::all),
         gate("inside_containers", inside_containers),
         gate("the_lists_are_up_to_date", lists).after_all(),
+        slow("generated_updates", generated_updates::compare),
         slow("external_dns", resolver::compare),
         slow("round_trips_of_swarm_objects", |fixture| {
             round_trips::compare(fixture, round_trips::SWARM_OBJECTS)

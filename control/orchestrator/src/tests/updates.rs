@@ -3,6 +3,7 @@
 
 mod checker;
 mod scenario;
+mod swarm_results;
 mod unplaced;
 
 use proptest::prelude::*;
