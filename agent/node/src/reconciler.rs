@@ -30,6 +30,7 @@ use skep_model::{TaskId, TaskState, TaskStatus};
 use skep_orchestrator::health_check_errors::without_output;
 use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::data_dirs::Store;
+use skep_volume::nested::NestedVolumes;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -126,6 +127,8 @@ pub async fn run(setup: Setup) {
     // Cancelled volume downloads are cleaned up in a separate task, because the disk may hang.
     let worker = reconciler.worker.clone();
     let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
+    let worker = reconciler.worker.clone();
+    let _adoption = AbortOnDropHandle::new(tokio::spawn(async move { worker.nested.adopt_at_start().await }));
     shutdown.run_until_cancelled(reconciler.run_forever()).await;
     let calls = &reconciler.worker.calls;
     calls.close();
@@ -146,6 +149,7 @@ impl Reconciler {
         };
         let worker = Worker {
             volumes: Preparer::new(store),
+            nested: NestedVolumes::new(setup.engine.clone()),
             images: ImageFetcher::new(
                 setup.engine.socket(),
                 setup.channels.client.clone(),

@@ -10,7 +10,8 @@
 //! | [`leases`] | fences the source before a standby takes over |
 //!
 //! They share [`local`] (a volume's files on this node), `transport` (connections to other nodes) and
-//! [`freezer`]. [`api`] handles the `skep volume` commands on a manager.
+//! [`freezer`]. [`api`] handles the `skep volume` commands on a manager. [`nested`] keeps an image's `VOLUME`
+//! inside the named volume above it.
 //!
 //! # Invariants
 //!
@@ -32,6 +33,7 @@ pub mod identity;
 pub mod leases;
 pub mod local;
 mod moves;
+pub mod nested;
 mod passes;
 mod process;
 pub mod replication;

@@ -61,6 +61,7 @@ fn main() -> ExitCode {
                     &[
                         autolock_quorum::TESTS,
                         volumes::bind_mounts::TESTS,
+                        volumes::nested::TESTS,
                         volumes::newest_data::TESTS,
                         volumes::older_data::TESTS,
                         volumes::one_name::TESTS,

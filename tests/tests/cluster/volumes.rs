@@ -10,6 +10,7 @@ pub mod bind_mounts;
 pub mod dead_plugin;
 pub mod disk_full;
 mod fixture;
+pub mod nested;
 pub mod new_disk;
 pub mod newest_data;
 pub mod older_data;

@@ -10,7 +10,9 @@ use bollard::query_parameters::LogsOptionsBuilder;
 use futures_util::TryStreamExt;
 
 use super::create::label;
-use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, engine_error, if_exists, with_timeout};
+use super::{
+    Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, engine_error, if_exists, nested_volumes, with_timeout,
+};
 
 /// The max number of bytes to keep from the end of a program's output.
 const MAX_TAIL_BYTES: usize = 1000;
@@ -22,7 +24,7 @@ pub fn service_id(container: &ContainerInspectResponse) -> Option<&String> {
 
 /// Returns a warning if an anonymous volume hides part of one of `dirs` in the task's container. Such a
 /// volume comes from a `VOLUME` in the task's image, and its data is lost with the task. Mounts from the
-/// service's spec cause no warning.
+/// service's spec cause no warning, and neither does a `VOLUME` that is kept.
 pub fn hidden_volume(container: &ContainerInspectResponse, dirs: &[PathBuf]) -> Option<String> {
     service_id(container)?;
     let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());
@@ -44,7 +46,13 @@ pub fn hidden_volume(container: &ContainerInspectResponse, dirs: &[PathBuf]) -> 
         .filter(|mount| mount.name.is_some())
         .map(|mount| path(&mount.destination));
     let mut hidden = hidden.filter(|target| requested.iter().all(|mount| path(&mount.target) != *target));
-    let target = hidden.find(|target| is_inside(target))?;
+    let nested = nested_volumes::of_container(container);
+    let is_kept = |target: &Path| {
+        nested
+            .iter()
+            .any(|mount| mount.nested.target == target && mount.is_kept())
+    };
+    let target = hidden.find(|target| is_inside(target) && !is_kept(target))?;
     Some(format!(
         "the image keeps {} in an anonymous volume, which is lost with the task. Save that data, then mount a named volume there",
         target.display()

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::create::{self, CreateParams, label};
 use super::{
     Engine, EngineError, INSPECT_TIMEOUT, MAX_CALL_TIME, WRITE_TIMEOUT, container_state, if_exists,
-    ignore_not_found, with_timeout,
+    ignore_not_found, nested_volumes, with_timeout,
 };
 use crate::core::container::{Container, Phase};
 
@@ -90,9 +90,13 @@ impl Engine {
         self.read("list", "containers", call).await
     }
 
+    /// Inspects a container. See `nested_volumes::resolve_sources` for how the result differs from the Engine's.
     pub async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, EngineError> {
         let docker = self.client("inspect", id)?;
-        with_timeout("inspect", id, INSPECT_TIMEOUT, docker.inspect_container(id, None)).await
+        let mut container =
+            with_timeout("inspect", id, INSPECT_TIMEOUT, docker.inspect_container(id, None)).await?;
+        nested_volumes::resolve_sources(&mut container);
+        Ok(container)
     }
 
     /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries

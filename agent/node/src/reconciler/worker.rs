@@ -16,7 +16,9 @@ use skep_model::desired_state::DesiredState;
 use skep_model::docker_socket::Sockets;
 use skep_model::{ErrorReason, NetworkId, TaskAssignment, TaskId, TaskState, predefined_name};
 use skep_network::Network;
+use skep_volume::VolumeError;
 use skep_volume::identity::prepare::Preparer;
+use skep_volume::nested::NestedVolumes;
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -74,6 +76,7 @@ pub struct Worker {
     pub pulls: Pulls,
     pub images: ImageFetcher,
     pub volumes: Preparer,
+    pub nested: NestedVolumes,
     /// Whether the Engine may have built-in images: those of `skep test` and of the gateway.
     pub may_have_builtin_images: Mutex<bool>,
     pub gateway: GatewayFiles,
@@ -167,6 +170,20 @@ fn rejected_for(reason: ErrorReason, err: String) -> Outcome {
         message: "preparing",
         reason,
         err,
+    }
+}
+
+/// Whether the task has a volume below which its image may declare another one.
+fn may_have_nested_volumes(task: &TaskAssignment) -> bool {
+    let mut mounts = task.spec.container.mounts.iter();
+    mounts.any(|mount| mount.is_local_volume() && !mount.read_only)
+}
+
+/// Lets the task wait after a transient error, and rejects it after any other.
+fn wait_or_reject(error: VolumeError) -> Outcome {
+    match error.is_transient {
+        true => Outcome::Retry { reason: error.text },
+        false => rejected(error.text),
     }
 }
 

@@ -10,9 +10,9 @@ use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, HealthStatusEnum, HostConfig, Mount, MountType,
 };
 use skep_common::blocking::in_place;
-use skep_docker::engine::EngineError;
 use skep_docker::engine::backup_support::service_id;
 use skep_docker::engine::create::CreateParams;
+use skep_docker::engine::{EngineError, nested_volumes};
 use skep_model::VolumeJobId;
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::backups::{VolumeDir, Work};
@@ -145,12 +145,15 @@ fn test_container_body(
     task: ContainerInspectResponse,
     dirs: &[VolumeDir],
 ) -> Result<ContainerCreateBody, VolumeError> {
+    let nested = nested_volumes::of_container(&task);
+    let kept = nested.iter().filter(|mount| mount.is_kept());
     let config = task.config.unwrap_or_default();
     let host = task.host_config.unwrap_or_default();
     let mounts = host
         .mounts
         .into_iter()
         .flatten()
+        .chain(kept.map(|mount| mount.nested.subpath_mount(&mount.slot)))
         .filter_map(|mount| test_mount(mount, dirs).transpose());
     let host_config = HostConfig {
         mounts: Some(mounts.collect::<Result<_, _>>()?),

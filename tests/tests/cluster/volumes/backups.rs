@@ -130,12 +130,19 @@ pub fn in_directory(fixture: &Fixture) -> Result<()> {
     result.and(skep(other, "volume backup off").map(drop))
 }
 
-/// The image of PostgreSQL 17 has `VOLUME /var/lib/postgresql/data`, and people mount their volume one level
-/// above.
+/// A `VOLUME` below a named volume stays anonymous if the image has files there.
 fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
     let docker = |line: &str| node.docker_ok(&line.split(' ').collect::<Vec<_>>());
-    node.engine(&["create", "--name", "template", "busybox", "true"])?
-        .ok()?;
+    node.engine(&[
+        "run",
+        "--network=none",
+        "--name=template",
+        "busybox",
+        "mkdir",
+        "-p",
+        "/app/data/shipped",
+    ])?
+    .ok()?;
     node.engine(&["commit", "--change", "VOLUME /app/data", "template", "nested"])?
         .ok()?;
     node.engine(&["rm", "template"])?.ok()?;

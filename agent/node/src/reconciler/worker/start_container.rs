@@ -11,7 +11,10 @@ use skep_network::access::core::allow_lists::has_restricted_host_ports;
 use skep_orchestrator::network::dynamic_ports::is_dynamic;
 use skep_volume::identity::prepare::blocking_restore;
 
-use super::{DATA_PLANE_TIMEOUT, Outcome, Worker, rejected, retry, uses_host_network};
+use super::{
+    DATA_PLANE_TIMEOUT, Outcome, Worker, may_have_nested_volumes, rejected, retry, uses_host_network,
+    wait_or_reject,
+};
 use crate::core::plan::{LISTEN_DEADLINE_MS, is_gateway};
 use crate::io::container_sockets;
 use crate::reconciler::etc_files::{self, HostsError};
@@ -41,6 +44,15 @@ impl Worker {
         // created, and an existing one may have changed since.
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
+        }
+        let may_be_nested = self
+            .channels
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(may_have_nested_volumes);
+        if may_be_nested && let Err(error) = self.nested.prepare(&container_id).await {
+            return wait_or_reject(error);
         }
         let permit = self.limiter.acquire_for_start().await;
         let restore = blocking_restore(&self.channels.desired.borrow().assignments, task_id);

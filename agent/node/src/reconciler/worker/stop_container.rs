@@ -62,6 +62,9 @@ impl Worker {
     }
 
     pub(super) async fn remove(&self, container_id: String) -> Outcome {
+        if let Err(error) = self.nested.adopt_before_removal(&container_id).await {
+            return Outcome::Retry { reason: error.text };
+        }
         match self.engine.remove(&container_id).await {
             Ok(()) => {
                 self.remove_builtin_images().await;
