@@ -36,6 +36,7 @@ mod info;
 pub mod masquerade;
 pub mod nested_volumes;
 pub mod networks;
+mod process_files;
 pub mod shared_pulls;
 pub mod volumes;
 

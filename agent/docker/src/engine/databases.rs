@@ -9,12 +9,13 @@ use bollard::models::{ContainerInspectResponse, MountPoint};
 use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
+use skep_common::blocking::{blocking, in_place};
 use skep_host::error_format::chain;
 use skep_model::database::Database;
 
 use super::container_state::{is_task, mount_source};
 use super::containers::container_name;
-use super::{Engine, EngineError, INSPECT_TIMEOUT, if_exists, with_timeout};
+use super::{Engine, EngineError, INSPECT_TIMEOUT, if_exists, nested_volumes, process_files, with_timeout};
 use crate::core::container::PlainContainer;
 use crate::core::databases::{DataDirectory, Files, Unread, normalize, recognize};
 use crate::core::shell_script::{Command, Variables};
@@ -72,6 +73,15 @@ impl Engine {
             words: Vec::from_iter(config.entrypoint.iter().chain(&config.cmd).flatten().cloned()),
             variables: Variables::from_iter(variables.map(|(name, value)| (name.into(), value.into()))),
         };
+        let nested = nested_volumes::of_container(container);
+        // The Engine reads no file while a mount's source is missing, as before the first start of a slot.
+        let is_readable = in_place(|| {
+            nested
+                .iter()
+                .all(|one| one.anonymous.is_some() || one.dir().exists())
+        });
+        let pid = container.state.as_ref().and_then(|state| state.pid);
+        let pid = pid.filter(|pid| *pid > 0 && nested.iter().any(|one| one.anonymous.is_some()));
         let mut files = Files::new();
         let directories = loop {
             match recognize(
@@ -80,14 +90,22 @@ impl Engine {
                 &files,
             ) {
                 Ok(directories) => break directories,
-                Err(Unread(path)) => drop(files.insert(path.clone(), self.read_file(id, path).await?)),
+                Err(Unread(path)) => {
+                    let text = match pid {
+                        Some(pid) => read_from_process(pid, path.clone()).await,
+                        None => self.read_file(id, path.clone()).await?,
+                    };
+                    files.insert(path, text);
+                }
             }
         };
         let mut databases = Vec::new();
         for directory in directories {
             databases.extend(self.locate(container, directory).await?);
         }
-        self.databases.lock().insert(id.clone(), databases.clone());
+        if is_readable {
+            self.databases.lock().insert(id.clone(), databases.clone());
+        }
         Ok(databases)
     }
 
@@ -190,14 +208,31 @@ impl Engine {
     }
 }
 
-/// Follows symbolic links. Keeps a path that does not exist, which the Engine may create at the start.
+/// Like [`Engine::read_file`], for a container whose nested volume may have been adopted.
+async fn read_from_process(pid: i64, path: PathBuf) -> Option<String> {
+    let bytes = blocking(move || {
+        process_files::read(pid, &path, MAX_FILE_BYTES).inspect_err(
+            |error| tracing::debug!(path = %path.display(), %error, "cannot read a file of a container"),
+        )
+    });
+    let bytes = bytes.await.ok().filter(|bytes| !bytes.contains(&0))?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Follows symbolic links. Keeps the part of the path that does not exist, which may be created at the start.
 async fn resolve(path: PathBuf) -> PathBuf {
-    if path.is_absolute()
-        && let Ok(Ok(resolved)) = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::fs::canonicalize(&path)).await
-    {
-        return resolved;
+    if !path.is_absolute() {
+        return path;
     }
-    path
+    let whole = path.clone();
+    let resolved = blocking(move || {
+        let resolve = |known: &Path| Some(known.canonicalize().ok()?.join(whole.strip_prefix(known).ok()?));
+        whole.ancestors().find_map(resolve)
+    });
+    match tokio::time::timeout(RESOLVE_TIMEOUT, resolved).await {
+        Ok(Some(resolved)) => resolved,
+        _ => path,
+    }
 }
 
 fn is_volume(mount: &MountPoint) -> bool {

@@ -172,27 +172,25 @@ pub fn of_container(container: &ContainerInspectResponse) -> Vec<NestedMount> {
 ///
 /// An anonymous volume gets that source before its adoption too, because callers cache the result.
 pub(super) fn resolve_sources(container: &mut ContainerInspectResponse) {
-    let mut sources = Vec::new();
     let requested = container.host_config.iter_mut().flat_map(|host| &mut host.mounts);
     for mount in requested.flat_map(|mounts| mounts.extract_if(.., |mount| is_slot_dir(subpath(mount)))) {
-        sources.push((path(&mount.target).to_path_buf(), subpath(&mount).to_path_buf()));
-    }
-    join_sources(container, sources);
-    let anonymous = of_container(container)
-        .into_iter()
-        .filter(|mount| mount.anonymous.is_some());
-    let sources = anonymous.map(|mount| (mount.nested.target.clone(), mount.dir()));
-    join_sources(container, sources.collect());
-}
-
-/// Joins a path to the source of the mount at each target. An absolute path replaces the source.
-fn join_sources(container: &mut ContainerInspectResponse, paths: Vec<(PathBuf, PathBuf)>) {
-    for (target, tail) in paths {
-        let mut mounts = container.mounts.iter_mut().flatten();
-        if let Some(mount) = mounts.find(|mount| path(&mount.destination) == target) {
-            mount.source = Some(path(&mount.source).join(tail).display().to_string());
+        if let Some(shown) = mount_at(&mut container.mounts, path(&mount.target)) {
+            shown.source = Some(path(&shown.source).join(subpath(&mount)).display().to_string());
         }
     }
+    for mount in of_container(container) {
+        if let Some(shown) = mount_at(&mut container.mounts, &mount.nested.target) {
+            shown.source = Some(mount.dir().display().to_string());
+            // The bind mount of an older Engine is a part of the named volume too.
+            shown.name.get_or_insert(mount.nested.volume);
+            shown.driver = Some("local".to_string());
+        }
+    }
+}
+
+fn mount_at<'a>(mounts: &'a mut Option<Vec<MountPoint>>, target: &Path) -> Option<&'a mut MountPoint> {
+    let mut mounts = mounts.iter_mut().flatten();
+    mounts.find(|mount| path(&mount.destination) == target)
 }
 
 /// Whether a container with these mounts may have an anonymous nested volume. The Engine's container list is enough

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use skep_tests::engine::Engine;
@@ -27,7 +28,10 @@ pub const TESTS: &[Test<()>] = &[
 
 const MOUNT: &str = "src=pg,dst=/var/lib/postgresql";
 /// Like the entry point of `postgres:17`, but `nobody` cannot repair a wrong owner.
-const POSTGRES: &str = r#"CMD ["sh", "-ec", "[ -s $PGDATA/PG_VERSION ] || initdb --no-sync --no-locale --wal-segsize=1; rm -f $PGDATA/postmaster.pid; exec postgres -k /tmp -c listen_addresses= -c shared_buffers=8MB"]"#;
+const START: &str = "#!/bin/sh -e
+[ -s $PGDATA/PG_VERSION ] || initdb --no-sync --no-locale --wal-segsize=1
+rm -f $PGDATA/postmaster.pid
+exec postgres -k /tmp -c listen_addresses= -c shared_buffers=8MB";
 
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
@@ -110,17 +114,17 @@ struct Database {
 impl Database {
     fn new(cluster: Cluster) -> Result<Database> {
         images::import_databases(&cluster.nodes)?;
-        let script = "mkdir -p /var/lib/postgresql/data; chown -R nobody:nogroup /var/lib/postgresql; chmod 700 /var/lib/postgresql/data";
+        let script = format!("echo '{START}' >/start.sh; chmod 755 /start.sh; mkdir -p /var/lib/postgresql/data; cd /var/lib/postgresql
+            chown -R nobody:nogroup .; chmod 700 data");
         let env = "ENV PGDATA=/var/lib/postgresql/data PGHOST=/tmp PGDATABASE=postgres PGUSER=nobody TZ=GMT";
         let changes = [
             "VOLUME /var/lib/postgresql/data",
             "USER nobody",
-            "STOPSIGNAL SIGINT",
             env,
-            POSTGRES,
+            r#"CMD ["/start.sh"]"#,
         ];
         for node in &cluster.nodes {
-            build_image(node, "postgres", "databases", script, &changes)?;
+            build_image(node, "postgres", "databases", &script, &changes)?;
         }
         swarm::form_with_managers(&cluster, 1)?;
         Ok(Database {
@@ -173,7 +177,23 @@ impl Database {
         println!("    {what}");
         let old = self.task()?;
         change(&old)?;
-        new_tasks(&self.cluster, self.service.get(), 1, &[old])?;
+        let new = new_tasks(&self.cluster, self.service.get(), 1, std::slice::from_ref(&old))?.remove(0);
+        let time = |task: &TaskContainer, field: &str| -> Result<Timestamp> {
+            let format = format!("--format={{{{.State.{field}}}}}");
+            Ok(self
+                .cluster
+                .node(task.node)
+                .engine(&["inspect", &format, &task.id])?
+                .ok()?
+                .trim()
+                .parse()?)
+        };
+        if what == "start-first" {
+            ensure!(
+                time(&old, "FinishedAt")? < time(&new, "StartedAt")?,
+                "two servers have run"
+            );
+        }
         self.commit().context(what.to_string())
     }
 
@@ -243,8 +263,8 @@ fn keeps_commits() -> Result<()> {
     let manager = db.manager();
     db.create("db")?;
     db.commit()?;
-    db.update("stop-first")?;
     db.update("start-first")?;
+    db.update("stop-first")?;
     db.replace("a crash", |old| {
         db.cluster.node(old.node).engine(&["kill", &old.id])?.ok()
     })?;
@@ -315,8 +335,12 @@ fn is_adopted() -> Result<()> {
 
     // After a downgrade, the running task has newer data than the volume.
     db.run_as_in_swarm(|_| Ok(String::new()))?;
+    let retained = format!("test -s {slots}/db.1.replaced-*/PG_VERSION -a -d {slots}/db.1");
+    wait::until("the adoption", BACKUP_TIMEOUT, || sh(node, &retained).map(Some))?;
+    // The new agent must recognize the server in an adopted container.
+    node.restart_agent()?;
+    swarm::wait_for_nodes(node, 1, BACKUP_TIMEOUT)?;
     db.update("start-first")?;
-    sh(node, &format!("test -s {slots}/db.1.replaced-*/PG_VERSION"))?;
 
     db.run_as_in_swarm(|id| node.engine(&["stop", id])?.ok().and_then(|_| forget()))?;
     db.commit()
@@ -345,7 +369,7 @@ fn with_remapped_users() -> Result<()> {
     db.commit()?;
     db.update("stop-first")?;
     db.run_as_in_swarm(|_| Ok(String::new()))?;
-    db.update("stop-first")
+    db.update("start-first")
 }
 
 /// Each task adds its slot to a file in each `VOLUME`.
@@ -412,7 +436,9 @@ fn other_volumes() -> Result<()> {
     )))?;
     let first = new_tasks(&cluster, "web", 2, &[])?;
     check(&first, 1, 1)?;
-    node.docker_ok(&words(&format!("service create --name worker {options} app:2")))?;
+    node.docker_ok(&words(&format!(
+        "service create --name worker --env ROLE=worker {options} app:2"
+    )))?;
     check(&new_tasks(&cluster, "worker", 1, &[])?, 1, 2)?;
     node.docker_ok(&words("service update -dq --no-resolve-image --image app:2 web"))?;
     check(&new_tasks(&cluster, "web", 2, &first)?, 2, 2)?;
