@@ -43,6 +43,9 @@ pub fn archive(testbox: &Path) -> Result<PathBuf> {
 /// Gives the nodes the image `databases`: busybox with this machine's PostgreSQL, SQLite and Redis.
 /// `images/databases.sh` is its program.
 pub fn import_databases(nodes: &[Node]) -> Result<()> {
+    /// The threads of a process share the directory in which the archive is made.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _guard = ONE_AT_A_TIME.lock();
     let work = target_dir().join(format!("images/databases-{}", std::process::id()));
     let result = make_databases(&work).and_then(|archive| {
         let archive = archive.to_string_lossy();
