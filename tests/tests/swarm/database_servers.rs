@@ -245,14 +245,12 @@ impl Scene<'_> {
             "image": "databases",
             "command": ["start.sh"],
             "volumes": ["data:/data"],
-            "networks": ["host"],
             "configs": [{"source": "start", "target": "/bin/start.sh", "mode": 0o555}],
             "deploy": {"placement": {"constraints": [NODE]}},
         });
         let stack = json!({
             "version": "3.8",
             "services": {"one": service, "two": service},
-            "networks": {"host": {"external": true}},
             "volumes": {"data": {"name": "servers-file"}},
             "configs": {"start": {"file": script}},
         });
