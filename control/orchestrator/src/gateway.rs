@@ -100,7 +100,8 @@ fn exports_middlewares(labels: &Labels, is_strict: bool) -> bool {
     has_skep_labels || is_enabled(labels).unwrap_or(!is_strict)
 }
 
-fn is_enabled(labels: &Labels) -> Option<bool> {
+/// The value of the label `traefik.enable`.
+pub fn is_enabled(labels: &Labels) -> Option<bool> {
     label(labels, "traefik.enable").map(|value| matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True"))
 }
 

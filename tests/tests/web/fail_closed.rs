@@ -172,6 +172,10 @@ fn off_and_on_keeps_routes_closed(fixture: &Fixture) -> Result<()> {
     swarm::wait_for_removal(&fixture.cluster, "skep-gateway", DEFAULT_TIMEOUT)?;
     ensure!(gateway(2, "on --dry-run")?.contains("the gateway is strict"));
     ensure!(!gateway(2, "on --dry-run --reset")?.contains("the gateway is strict"));
+    // One service with the label suggests that Traefik hid the others.
+    fixture.create("shown", 1, &["traefik.enable=true"], &[])?;
+    ensure!(gateway(1, "on --dry-run --reset")?.contains("the gateway is strict"));
+    fixture.remove(&["shown"])?;
     ensure!(gateway(2, "middleware ls")?.contains("office"));
     gateway(2, "on")?;
     fixture.wait_for("http://hidden/", 404)?;

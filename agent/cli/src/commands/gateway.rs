@@ -32,6 +32,7 @@ mod routes;
 mod service;
 mod stats;
 mod status;
+mod strictness;
 
 const EMAIL_LABEL: &str = "skep.gateway.email";
 const ACME_LABEL: &str = "skep.gateway.acme";
@@ -103,8 +104,8 @@ pub struct OnOptions {
     /// Serve only services whose label traefik.constraint-label has this value
     #[arg(long, value_name = "VALUE")]
     constraint: Option<String>,
-    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, the
-    /// default of a new gateway, a label that names a router is enough
+    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, a
+    /// label that names a router is enough. A new gateway follows Traefik's exposedByDefault
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     strict: Option<bool>,
     /// Discard the settings and middlewares from before 'skep gateway off'
@@ -150,7 +151,7 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
             !config.is_on,
             "--reset needs a gateway that is off: run 'skep gateway off' first"
         );
-        config.reset();
+        config.reset().await?;
     }
     let saved = config.saved_spec.take();
     add_wildcards(&mut settings, &config.feed.settings, &options.wildcard);
@@ -192,6 +193,10 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
         },
     }
     if let Some(warning) = preview::newly_exposed(&before, &after) {
+        say_error!("{warning}");
+    }
+    let is_new_and_strict = existing.is_none() && spec["Labels"][STRICT_LABEL] == "true";
+    if let Some(warning) = preview::left_out(&after).filter(|_| is_new_and_strict) {
         say_error!("{warning}");
     }
     wait_until_running().await

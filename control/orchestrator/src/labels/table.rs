@@ -150,7 +150,7 @@ pub const LABELS: &[Label] = &[
         "A load balancer, with the options of Traefik"),
     label("skep.http.middlewares.*", &[Service], Text, &[], "none",
         "A middleware, with the options of Traefik"),
-    label("skep.gateway.strict", &[Gateway], Bool, &[], "`true`; a new gateway gets `false`",
+    label("skep.gateway.strict", &[Gateway], Bool, &[], "`true`; a new gateway [follows Traefik](../reference/gateway.md)",
         "Only services with `traefik.enable=true` or `skep.http.*` are served"),
     label("skep.gateway.constraint", &[Gateway], Text, &[], "none",
         "Only services with this `traefik.constraint-label` are served"),

@@ -97,6 +97,19 @@ pub fn newly_exposed(before: &Report, after: &Report) -> Option<String> {
     })
 }
 
+/// Names the routers that a strict gateway does not serve, because their service lacks `traefik.enable=true`.
+pub fn left_out(report: &Report) -> Option<String> {
+    let rows = report.routers.iter().filter(|row| row.implied);
+    let names = Vec::from_iter(rows.map(|row| format!("{} (service {})", row.name, row.service)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "The gateway is strict, and leaves out these routers: {}\n\
+             The label traefik.enable=true makes a service public, and 'skep gateway on --strict=false' all of them.",
+            names.join(", ")
+        )
+    })
+}
+
 fn implicitly_exposed(report: &Report) -> BTreeSet<&str> {
     let rows = report.routers.iter().filter(|row| row.implied && row.is_served());
     rows.map(|row| row.service.as_str()).collect()

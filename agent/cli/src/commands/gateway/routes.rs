@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use serde_json::{Value, json};
+use skep_client::docker_api::Service;
 use skep_client::output::{Format, Output, print_json};
 use skep_host::say;
 use skep_model::api::gateway::{ExposedServiceInfo, GatewayInfo, HostInfo};
@@ -24,6 +25,7 @@ use skep_routing::settings::Settings;
 use skep_routing::table::{RouteDecision, Router, Table};
 
 use super::service::{find_service, update};
+use super::strictness::is_strict_by_default;
 use crate::commands::json;
 use crate::commands::tables::table;
 
@@ -66,12 +68,12 @@ pub struct GatewayConfig {
 
 impl GatewayConfig {
     /// Replaces the settings with those of a new gateway.
-    pub fn reset(&mut self) {
+    pub async fn reset(&mut self) -> anyhow::Result<()> {
+        let services: Vec<Service> = skep_client::get("/services?status=true").await?;
+        let is_strict = is_strict_by_default(&services);
         self.saved_spec = None;
-        self.feed.settings.clear();
-        self.feed
-            .settings
-            .insert(STRICT_LABEL.to_string(), "false".to_string());
+        self.feed.settings = [(STRICT_LABEL.to_string(), is_strict.to_string())].into();
+        Ok(())
     }
 }
 
@@ -90,7 +92,7 @@ pub async fn fetch_config() -> anyhow::Result<GatewayConfig> {
         },
     };
     if !config.is_on && config.saved_spec.is_none() {
-        config.reset();
+        config.reset().await?;
     }
     Ok(config)
 }
