@@ -92,6 +92,7 @@ fn stream(
         selector,
         query: engine_query(query),
         details: query.flag("details"),
+        hides_engine_details: query.flag("skep-hide-attributes"),
         timestamps: query.flag("timestamps"),
         follow: query.flag("follow"),
         tty,

@@ -40,6 +40,10 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
         ("GET", ["skep", "watch"]) => Ok(Action::Forward(target(&format!("changes={can_change}")))),
         ("GET", ["skep", "swarm", "direct"]) => Ok(Action::Forward(target(query))),
         ("GET", ["events"]) => Ok(Action::Forward(target(&swarm_events_query(query)))),
+        // A log's attributes can have the values of variables and labels. The API takes the first value of a key.
+        ("GET", ["services" | "tasks", _, "logs"]) => Ok(Action::Forward(target(&format!(
+            "skep-hide-attributes=1&{query}"
+        )))),
         // These requests must have no query string. With a label filter, the client could guess the value of
         // a redacted label, and see from the result whether the guess is right.
         (
@@ -51,7 +55,6 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
         (
             "GET",
             ["version"]
-            | ["services" | "tasks", _, "logs"]
             | ["skep", "cron" | "explain", _]
             | ["skep", "cron" | "stats" | "floating-ips" | "containers"]
             | ["skep", "node", "floating-ips"]
@@ -158,7 +161,7 @@ mod tests {
     #[test]
     fn read_only_token_cannot_write() {
         let read = "/services/web/logs";
-        let target = "/services/web/logs?follow=1".to_string();
+        let target = "/services/web/logs?skep-hide-attributes=1&follow=1".to_string();
         assert_eq!(
             authorize("GET", read, "follow=1", false),
             Ok(Action::Forward(target))

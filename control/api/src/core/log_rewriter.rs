@@ -40,6 +40,8 @@ pub struct LogFormat {
     /// them. If details were requested, each line from the Engine starts with the Engine's own (possibly
     /// empty) details.
     pub details: Vec<String>,
+    /// Whether the Engine's own details are dropped. `--log-opt env=` puts the values of variables there.
+    pub hides_engine_details: bool,
     /// The Engine's lines start with a timestamp.
     pub engine_timestamps: bool,
     /// The client requested timestamps.
@@ -212,10 +214,9 @@ impl LogFormat {
             let key = |pair: &str| pair.split('=').next().unwrap_or_default().to_string();
             let swarm_keys: Vec<String> = self.details.iter().map(|pair| key(pair)).collect();
             // If both the task's details and the Engine's details have a key, drop the Engine's pair.
-            let engine_details = engine_details
-                .trim_end()
-                .split(',')
-                .filter(|pair| !pair.is_empty() && !swarm_keys.contains(&key(pair)));
+            let engine_details = engine_details.trim_end().split(',').filter(|pair| {
+                !self.hides_engine_details && !pair.is_empty() && !swarm_keys.contains(&key(pair))
+            });
             let mut pairs: Vec<&str> = engine_details
                 .chain(self.details.iter().map(String::as_str))
                 .collect();
@@ -271,6 +272,7 @@ mod tests {
     fn log_format(timestamps: bool, tty: bool) -> LogFormat {
         LogFormat {
             details: vec!["b=c".to_string()],
+            hides_engine_details: false,
             engine_timestamps: timestamps,
             timestamps,
             tty,
@@ -293,6 +295,16 @@ mod tests {
         assert!(!log.is_overfull());
         log.push(&vec![0; MAX_BUFFERED]);
         assert!(log.is_overfull());
+    }
+
+    #[test]
+    fn the_details_of_the_engine_can_be_hidden() {
+        let mut rewriter = Rewriter::new(LogFormat {
+            hides_engine_details: true,
+            ..log_format(false, false)
+        });
+        let line = frame(STDOUT, "PASSWORD=hunter2 text\n");
+        assert_eq!(rewriter.push(&line), frame(STDOUT, "b=c text\n"));
     }
 
     #[test]

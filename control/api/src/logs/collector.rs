@@ -44,6 +44,8 @@ pub struct LogCollector {
     /// The query for the Engine's `/containers/{id}/logs`.
     pub query: Query,
     pub details: bool,
+    /// See [`LogFormat::hides_engine_details`].
+    pub hides_engine_details: bool,
     pub timestamps: bool,
     pub follow: bool,
     pub tty: bool,
@@ -114,6 +116,7 @@ impl LogCollector {
     pub(super) fn log_format(&self, task: &Task, engine_timestamps: bool) -> LogFormat {
         LogFormat {
             details: if self.details { details(task) } else { Vec::new() },
+            hides_engine_details: self.hides_engine_details,
             engine_timestamps,
             timestamps: self.timestamps,
             tty: self.tty,
@@ -139,6 +142,7 @@ impl LogCollector {
         );
         let style = LogFormat {
             details: Vec::new(),
+            hides_engine_details: false,
             engine_timestamps: false,
             timestamps: false,
             tty: self.tty,
