@@ -115,6 +115,11 @@ enum_accessors!(VolumeRecord {
 });
 
 impl VolumeRecord {
+    /// The first line of `backup_error`. The others are the output of the user's hook, which may have a password.
+    pub fn backup_error_summary(&self) -> &str {
+        self.backup_error.lines().next().unwrap_or_default()
+    }
+
     /// Returns the marker that valid data must have.
     pub fn marker(&self) -> VolumeMarker {
         VolumeMarker {

@@ -159,8 +159,9 @@ async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeErro
             .await
             .map_err(timed_out)??;
         if code != 0 {
+            // The output may have a password. Alerts and the dashboard show only the error's first line.
             return Err(VolumeError::permanent(format!(
-                "{PRE_BACKUP_COMMAND} ended with the exit code {code}: {errors}"
+                "{PRE_BACKUP_COMMAND} ended with the exit code {code}\n{errors}"
             )));
         }
     }

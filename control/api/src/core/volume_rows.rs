@@ -67,7 +67,7 @@ pub fn rows(
                 .map(|group| standby_status(state, group)),
             backup_at: saved.map(|backup| backup.at / SECOND),
             backup_error: record
-                .map(|record| record.backup_error.clone())
+                .map(|record| record.backup_error_summary().to_string())
                 .filter(|error| !error.is_empty()),
             no_backup_reason: no_backup_reason(state, &policy, volume).map(String::from),
         }

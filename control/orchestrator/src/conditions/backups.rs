@@ -78,7 +78,7 @@ fn of_group(
     let what = match (failed, newest) {
         (Some(record), _) => format!(
             "the last backup of {volumes} on {name} failed: {}",
-            record.backup_error
+            record.backup_error_summary()
         ),
         (None, _) if is_late => format!("the backup of {volumes} on {name} is late"),
         (None, Some(_)) => return Some(Condition::working(&object)),

@@ -99,7 +99,7 @@ pub fn report(world: &mut World, id: &str, phase: VolumeJobPhase) {
     };
     match phase {
         Done => report.status.backup = "b1".to_string(),
-        Failed => report.status.error = "no room".to_string(),
+        Failed => report.status.error = "no room\nPASSWORD=hunter2".to_string(),
         Working | Swapping => {}
     }
     accept(world, Change::ReportVolumeJob(report));

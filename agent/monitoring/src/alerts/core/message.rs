@@ -109,10 +109,11 @@ fn format_line(alert: &Alert) -> String {
     }
 }
 
-/// Replaces angle brackets. Chat services treat `<!channel>` as a command to notify everybody, and container
-/// errors may contain any text.
+/// Chat services treat `<!channel>`, `@channel` and `@name` as commands to notify people, and container errors
+/// may contain any text. Only the digest of an image keeps its `@`.
 fn escape_mentions(text: &str) -> String {
-    text.replace('<', "‹").replace('>', "›")
+    let text = text.replace('<', "‹").replace('>', "›");
+    text.replace('@', "＠").replace("＠sha256:", "@sha256:")
 }
 
 #[cfg(test)]
@@ -156,6 +157,14 @@ mod tests {
             ended.text
         );
         assert_eq!(ended.alerts[0].id, firing_message.alerts[0].id);
+    }
+
+    #[test]
+    fn text_notifies_nobody() {
+        assert_eq!(
+            escape_mentions("@channel x@everyone db@sha256:0"),
+            "＠channel x＠everyone db@sha256:0"
+        );
     }
 
     #[test]
