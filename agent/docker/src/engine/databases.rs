@@ -1,6 +1,7 @@
 //! Finds the databases of a container on this host. Reads the scripts and configuration files that
 //! `core/databases.rs` asks for, and maps each data directory through the container's mounts.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,12 +35,19 @@ impl Engine {
     /// Fails if the containers cannot be listed.
     pub async fn plain_databases(&self) -> Result<Vec<PlainContainer>, EngineError> {
         let mut rows = self.list(false, None).await?;
+        // Only tasks are inspected after their removal, so this forgets the plain containers that have ended.
+        let running = BTreeSet::from_iter(rows.iter().filter_map(|row| row.id.clone()));
+        self.databases.lock().retain(|id, _| running.contains(id));
         rows.retain(|row| !is_task(row) && row.mounts.iter().flatten().any(may_hold_data));
         let inspections = rows.into_iter().map(async |row| {
             let name = container_name(&row)?;
             let databases = async {
-                self.databases(&self.inspect(row.id.as_deref().unwrap_or(&name)).await?)
-                    .await
+                let container = self.inspect(row.id.as_deref().unwrap_or(&name)).await?;
+                // The list still has a container for a moment after the event of its exit.
+                match container.state.as_ref().and_then(|state| state.running) {
+                    Some(false) => Ok(Vec::new()),
+                    _ => self.databases(&container).await,
+                }
             };
             let databases = if_exists(databases.await).unwrap_or_else(|error| {
                 tracing::warn!(container = name, error = %chain(&error), "cannot look for a database server");
@@ -54,7 +62,7 @@ impl Engine {
         Ok(join_all(inspections).await.into_iter().flatten().collect())
     }
 
-    /// Returns the databases on the container's writable mounts. The result is kept until the container is removed.
+    /// Returns the databases on the container's writable mounts. The result is cached.
     pub(super) async fn databases(
         &self,
         container: &ContainerInspectResponse,

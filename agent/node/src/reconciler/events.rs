@@ -5,7 +5,7 @@ use futures_util::StreamExt;
 use skep_docker::engine::{ContainerEvent, Engine, EngineError};
 use tokio::sync::mpsc;
 
-/// An event of a task's container, or the error that ended the event stream.
+/// An event of a container, or the error that ended the event stream.
 pub type Event = Result<ContainerEvent, EngineError>;
 
 /// Subscribes to the events. The queue holds 256 events; when it is full, the Engine's stream is not read.
@@ -20,7 +20,11 @@ pub fn subscribe(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> 
                 () = sender.closed() => return,
             };
             let Some(event) = event else { return };
-            if event.as_ref().is_ok_and(|event| event.task_id.is_empty()) {
+            // A plain container matters only for the database server that it may run.
+            let is_ignored = |event: &ContainerEvent| {
+                event.task_id.is_empty() && !matches!(event.action.as_str(), "start" | "die" | "rename")
+            };
+            if event.as_ref().is_ok_and(is_ignored) {
                 continue;
             }
             if sender.send(event).await.is_err() {

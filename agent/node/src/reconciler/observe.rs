@@ -53,6 +53,7 @@ impl Reconciler {
 
     pub(super) fn handle_list(&mut self, rows: Vec<Container>) {
         self.listed_at = Instant::now();
+        self.plain_databases.is_outdated = true;
         let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
         self.observed.containers.retain(|id, _| listed.contains(id));
         self.supervisor.retain(|id| listed.contains(id));
@@ -126,12 +127,14 @@ impl Reconciler {
     /// inspection is in flight. That inspection's outdated result could overwrite the exit, so the container
     /// is inspected again.
     fn handle_event(&mut self, event: ContainerEvent) {
+        if event.task_id.is_empty() {
+            self.plain_databases.is_outdated = true;
+            return;
+        }
         if event.action == "kill" {
             self.observed.interrupted.insert(event.task_id);
             return;
         }
-        self.plain_databases.is_outdated |=
-            event.task_id.is_empty() && matches!(event.action.as_str(), "start" | "die" | "rename");
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");
         if let Some(code) = exit_code
