@@ -71,7 +71,7 @@ mod tests {
 
     fn is_strict(enable: &str, running: u64, container: &Value) -> bool {
         let services: Vec<Service> = from_json(json!([
-            {"Spec": {"Labels": {"traefik.enable": enable}}},
+            {"Spec": {"Labels": {"traefik.enable": enable}, "TaskTemplate": {"ContainerSpec": {"Image": "web"}}}},
             {"Spec": {"TaskTemplate": {"ContainerSpec": container}}, "ServiceStatus": {"RunningTasks": running}},
         ]));
         is_strict_by_default(&services)
