@@ -220,7 +220,7 @@ impl Engine {
 async fn read_from_process(pid: i64, path: PathBuf) -> Option<String> {
     let bytes = blocking(move || {
         process_files::read(pid, &path, MAX_FILE_BYTES).inspect_err(
-            |error| tracing::debug!(path = %path.display(), %error, "cannot read a file of a container"),
+            |error| tracing::debug!(path = %path.display(), error = %chain(error), "cannot read a file of a container"),
         )
     });
     let bytes = bytes.await.ok().filter(|bytes| !bytes.contains(&0))?;
