@@ -38,9 +38,10 @@ const LAUNCHERS: [&str; 17] = [
 const USER_LAUNCHERS: [&str; 3] = ["gosu", "s6-setuidgid", "su-exec"];
 /// The options of launchers that take the next word as their value.
 const OPTIONS_WITH_VALUE: [&str; 7] = ["-c", "-n", "-u", "--groups", "--regid", "--reuid", "--user"];
-/// The limits on nested scripts and launchers, and on all commands. A script may call itself.
+/// The limit on nested scripts, launchers and included files. A script may call itself.
 const MAX_DEPTH: usize = 12;
-const MAX_COMMANDS: usize = 10_000;
+/// The bytes that all scripts of a container may expand to. MariaDB's entrypoint needs about a tenth.
+const BUDGET: usize = 16 << 20;
 /// Each file costs one call of the Engine.
 const MAX_FILES: usize = 16;
 
@@ -69,8 +70,10 @@ pub fn recognize(command: &Command, working_dir: &str, files: &Files) -> Result<
         files,
         working_dir: Path::new("/").join(working_dir),
         found: Vec::new(),
-        commands: 0,
+        budget: BUDGET,
         may_be_replica: false,
+        written: BTreeMap::new(),
+        is_in_script: false,
     };
     search.run(command.clone(), 0)?;
     let mut found = search.found;
@@ -82,24 +85,26 @@ struct Search<'a> {
     files: &'a Files,
     working_dir: PathBuf,
     found: Vec<DataDirectory>,
-    commands: usize,
-    /// Whether a script can make Redis a replica, in one of its branches or in a file that it writes.
+    budget: usize,
+    /// Whether a script may make Redis a replica.
     may_be_replica: bool,
+    /// The text that scripts add to each file.
+    written: BTreeMap<PathBuf, String>,
+    is_in_script: bool,
 }
 
 impl<'a> Search<'a> {
-    fn run(&mut self, command: Command, depth: usize) -> Result<(), Unread> {
-        self.commands += 1;
-        let Command { words, mut variables } = command;
+    fn run(&mut self, mut command: Command, depth: usize) -> Result<(), Unread> {
+        let words = std::mem::take(&mut command.words);
         let Some((program, arguments)) = words.split_first() else {
             return Ok(());
         };
-        if program.starts_with('-') || depth > MAX_DEPTH || self.commands > MAX_COMMANDS {
+        if program.starts_with('-') || depth > MAX_DEPTH || self.budget == 0 {
             return Ok(());
         }
         let name = program.rsplit('/').next().unwrap_or(program);
         let rest = if let Some((name, value)) = assignment(program) {
-            variables.insert(name.to_string(), value.to_string());
+            command.variables.set(name, value);
             arguments
         } else if LAUNCHERS.contains(&name) || program.chars().eq([UNKNOWN]) {
             skip_options(arguments)
@@ -109,22 +114,30 @@ impl<'a> Search<'a> {
             // An entrypoint can start the server in a branch that this command does not take.
             arguments
         } else {
-            let words = arguments.to_vec();
-            return self.run_program(program, name, &Command { words, variables }, depth);
+            command.words = arguments.to_vec();
+            return self.run_program(program, name, &command, depth);
         };
-        let words = rest.to_vec();
-        self.run(Command { words, variables }, depth + 1)
+        self.run(command.with_words(rest), depth + 1)
     }
 
     /// `call` has the arguments of the program.
     fn run_program(&mut self, program: &str, name: &str, call: &Command, depth: usize) -> Result<(), Unread> {
         if name == "cd" {
             self.working_dir = self.absolute(call.words.last().map_or("/", String::as_str));
+        } else if let (Some(path), "cat" | "echo" | "printf") = (&call.output, name) {
+            let words = call.words.iter().skip_while(|word| word.starts_with('-'));
+            let words = Vec::from_iter(words.map(|word| word.replace("\\n", "\n")));
+            let text = words.join(if name == "echo" { " " } else { "\n" });
+            let file = self.written.entry(self.absolute(path)).or_default();
+            file.extend([&text, "\n", &call.input]);
         } else if SHELLS.contains(&name) || name == "su" {
             self.run_shell(call, depth)?;
         } else if let Some(start) = servers::Start::new(program, name, call) {
-            let config = start.config_file().map(|path| self.read(&path)).transpose()?;
-            if let Some((path, files)) = start.data(config.flatten().unwrap_or_default()) {
+            let config = start
+                .config_file()
+                .map(|path| self.read_config(&path, 0))
+                .transpose()?;
+            if let Some((path, files)) = start.data(&config.unwrap_or_default()) {
                 let found = DataDirectory {
                     server: start.server(),
                     path: self.absolute(&path),
@@ -137,6 +150,9 @@ impl<'a> Search<'a> {
         } else if name.ends_with(".sh") || name.contains("entrypoint") {
             let script = self.find_script(program, call)?;
             self.run_script(script, &call.words, call, depth)?;
+        } else if program.contains('/') && !self.is_in_script {
+            let script = self.read(program)?.filter(|text| is_shell_script(text));
+            self.run_script(script.unwrap_or_default(), &call.words, call, depth)?;
         }
         Ok(())
     }
@@ -160,8 +176,7 @@ impl<'a> Search<'a> {
             } else if !has_inline || word.ends_with(".sh") {
                 let words = Vec::from_iter([word].into_iter().chain(words).cloned());
                 if word.contains("entrypoint") {
-                    let variables = call.variables.clone();
-                    return self.run(Command { words, variables }, depth + 1);
+                    return self.run(call.with_words(&words), depth + 1);
                 }
                 let script = self.read(word)?.unwrap_or_default();
                 return self.run_script(script, &words[1..], call, depth);
@@ -177,25 +192,52 @@ impl<'a> Search<'a> {
         call: &Command,
         depth: usize,
     ) -> Result<(), Unread> {
-        let mut lines = script.lines().filter(|line| !line.trim_start().starts_with('#'));
-        self.may_be_replica |= lines.any(|line| servers::REPLICA.iter().any(|word| line.contains(word)));
-        let outer_dir = self.working_dir.clone();
-        for command in shell_script::commands(script, arguments, &call.variables) {
+        let outer = (self.working_dir.clone(), self.is_in_script);
+        // A short inline script often only calls the real one.
+        self.is_in_script |= script.starts_with("#!");
+        for command in shell_script::commands(script, arguments, &call.variables, &mut self.budget) {
+            let has_replica = |text: &String| servers::REPLICA.iter().any(|setting| text.contains(setting));
+            self.may_be_replica |= command.words.iter().any(has_replica);
             self.run(command, depth + 1)?;
         }
-        self.working_dir = outer_dir;
+        (self.working_dir, self.is_in_script) = outer;
         Ok(())
     }
 
     /// Returns an empty script if there is none of this name.
     fn find_script(&self, program: &str, call: &Command) -> Result<&'a str, Unread> {
         let search_path = call.variables.get("PATH").filter(|_| !program.contains('/'));
-        for dir in search_path.map_or(".", String::as_str).split(':') {
+        for dir in search_path.unwrap_or(".").split(':') {
             if let Some(script) = self.read(&Path::new(dir).join(program).to_string_lossy())? {
                 return Ok(script);
             }
         }
         Ok("")
+    }
+
+    /// Returns a configuration file with what scripts have added, and with the files that it includes.
+    fn read_config(&mut self, path: &str, depth: usize) -> Result<String, Unread> {
+        let written = self
+            .written
+            .get(&self.absolute(path))
+            .cloned()
+            .unwrap_or_default();
+        let stored = self.read(path)?.unwrap_or_default();
+        self.budget = self.budget.saturating_sub(stored.len() + written.len());
+        let mut text = String::new();
+        for line in stored.lines().chain(written.lines()) {
+            match line
+                .trim()
+                .strip_prefix("include ")
+                .filter(|_| depth < MAX_DEPTH && self.budget > 0)
+            {
+                Some(included) => {
+                    text += &self.read_config(included.trim_matches([' ', '"', '\'']), depth + 1)?
+                }
+                None => text.extend([line, "\n"]),
+            }
+        }
+        Ok(text)
     }
 
     fn read(&self, path: &str) -> Result<Option<&'a str>, Unread> {
@@ -227,6 +269,11 @@ pub fn normalize(path: &Path) -> PathBuf {
 /// The entrypoints of the official images pass an option or a configuration file to their server.
 fn is_program(word: &str) -> bool {
     !word.starts_with('-') && !word.ends_with(".conf")
+}
+
+fn is_shell_script(text: &str) -> bool {
+    let interpreter = text.lines().next().and_then(|line| line.strip_prefix("#!"));
+    interpreter.is_some_and(|line| line.split([' ', '/']).any(|word| SHELLS.contains(&word)))
 }
 
 fn skip_options(mut words: &[String]) -> &[String] {

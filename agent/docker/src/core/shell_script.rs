@@ -1,32 +1,66 @@
-//! Lists the commands of a shell script without running it. Every branch counts as taken.
+//! Lists the commands of a shell script without running it. Leaves out the branches that its variables and
+//! arguments rule out. All other branches count as taken.
 
-use std::collections::BTreeMap;
+mod flow;
+#[cfg(test)]
+pub mod tests;
+mod variables;
+
 use std::mem::take;
 
-/// Stands in a word for text that only the running script knows, such as the output of a command.
-pub const UNKNOWN: char = '\0';
+use flow::{Flow, Link};
+pub use variables::{UNKNOWN, Variables};
 
-pub type Variables = BTreeMap<String, String>;
+/// The commands that can change any variable or argument.
+const TAINTING: [&str; 9] = [
+    ".", "declare", "eval", "for", "getopts", "read", "shift", "source", "unset",
+];
 
 /// A program and its arguments, after expansion.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Command {
     pub words: Vec<String>,
     pub variables: Variables,
+    /// The file that the command's output goes to.
+    pub output: Option<String>,
+    /// The command's here-document. Each `$` in it is [`UNKNOWN`].
+    pub input: String,
+}
+
+impl Command {
+    /// Returns a command with other words, and the same variables.
+    pub fn with_words(&self, words: &[String]) -> Command {
+        Command {
+            words: words.to_vec(),
+            variables: self.variables.clone(),
+            ..Command::default()
+        }
+    }
 }
 
 /// Returns the commands in their order. `arguments` are the script's `$1`, `$2` and so on.
-pub fn commands(script: &str, arguments: &[String], variables: &Variables) -> Vec<Command> {
+///
+/// A hostile script can expand to any size. So each byte of work is taken from `budget`, and the list ends when that
+/// is 0.
+pub fn commands(
+    script: &str,
+    arguments: &[String],
+    variables: &Variables,
+    budget: &mut usize,
+) -> Vec<Command> {
+    *budget = budget.saturating_sub(script.len() + variables.size());
     let mut parser = Parser {
         rest: script,
         arguments,
         variables: variables.clone(),
+        budget: *budget,
         ..Parser::default()
     };
     while let Some(character) = parser.next() {
         parser.read(character);
     }
-    parser.end_command();
+    parser.end_command(Link::Sequence);
+    *budget = parser.budget;
     parser.commands
 }
 
@@ -45,7 +79,8 @@ fn is_name_character(character: char) -> bool {
 enum Expect {
     #[default]
     Argument,
-    RedirectedFile,
+    Ignored,
+    Output,
     HereDocument,
 }
 
@@ -61,18 +96,18 @@ struct Parser<'a> {
     expect: Expect,
     /// The line that ends the here-document which follows the current line.
     delimiter: Option<String>,
-    /// The number of commands before the current pipeline.
-    pipeline_start: usize,
-    open_subshells: usize,
-    /// The number of open branches, loops and function bodies.
-    open_blocks: usize,
-    /// Whether the current command follows `&&` or `||`.
-    is_conditional: bool,
+    output: Option<String>,
+    /// Whether the current command's words rest on a guess.
+    has_guess: bool,
+    /// Whether the words are the patterns of a `case`.
+    is_in_patterns: bool,
+    flow: Flow,
+    budget: usize,
 }
 
 impl<'a> Parser<'a> {
     fn next(&mut self) -> Option<char> {
-        let character = self.rest.chars().next()?;
+        let character = self.rest.chars().next().filter(|_| self.budget > 0)?;
         self.rest = &self.rest[character.len_utf8()..];
         Some(character)
     }
@@ -103,6 +138,7 @@ impl<'a> Parser<'a> {
     }
 
     fn push(&mut self, text: &str) {
+        self.budget = self.budget.saturating_sub(text.len() + size_of::<String>());
         self.word.get_or_insert_default().push_str(text);
     }
 
@@ -118,10 +154,14 @@ impl<'a> Parser<'a> {
                 self.end_line();
             }
             '\n' => self.end_line(),
-            '&' if self.skip("&") => self.end_pipeline(true),
-            '|' if self.skip("|") => self.end_pipeline(true),
-            '|' => self.end_command(),
-            ';' | '&' => self.end_pipeline(false),
+            '|' | '(' if self.is_in_patterns => self.end_word(),
+            '&' if self.skip("&") => self.end_command(Link::And),
+            '|' if self.skip("|") => self.end_command(Link::Or),
+            ';' if self.skip(";") => {
+                self.end_command(Link::Sequence);
+                self.is_in_patterns = true;
+            }
+            ';' | '&' | '|' => self.end_command(Link::Sequence),
             '(' | ')' => self.read_parenthesis(character),
             '<' | '>' => self.read_redirection(character),
             '\'' => {
@@ -136,6 +176,7 @@ impl<'a> Parser<'a> {
     fn read_quoted(&mut self) {
         // Without arguments, these make no word at all.
         if self.arguments.is_empty() && (self.skip("$@\"") || self.skip("${@}\"")) {
+            self.has_guess = true;
             return;
         }
         self.push("");
@@ -148,27 +189,39 @@ impl<'a> Parser<'a> {
         match character {
             '\\' => match self.next() {
                 Some('\n') | None => {}
+                Some(kept) if is_quoted && !"$`\"\\".contains(kept) => self.push(&format!("\\{kept}")),
                 Some(escaped) => self.push_character(escaped),
             },
             '`' => {
-                self.until('`');
-                self.push_character(UNKNOWN);
+                let command = self.until('`');
+                self.push_output(command);
             }
             '$' if self.skip("(") => {
-                self.until_closed('(', ')');
-                self.push_character(UNKNOWN);
+                let command = self.until_closed('(', ')');
+                self.push_output(command);
             }
-            '$' if self.skip("@") || self.skip("*") || self.skip("{@}") => self.push_words(self.arguments),
+            '$' if self.skip("@") || self.skip("*") || self.skip("{@}") => {
+                self.has_guess = true;
+                self.push_words(self.arguments);
+            }
             '$' => {
                 let value = self.read_variable();
                 let is_assigned = self.word.as_deref().and_then(assignment).is_some();
-                match is_quoted || is_assigned {
+                match is_quoted
+                    || is_assigned
+                    || matches!(self.words.first().map(String::as_str), Some("[[" | "case"))
+                {
                     true => self.push(&value),
                     false => self.push_words(&Vec::from_iter(value.split_whitespace())),
                 }
             }
             _ => self.push_character(character),
         }
+    }
+
+    fn push_output(&mut self, command: &str) {
+        let hostname = self.variables.get("HOSTNAME").filter(|_| command == "hostname");
+        self.push(&hostname.map_or_else(|| UNKNOWN.to_string(), str::to_string));
     }
 
     fn push_words(&mut self, words: &[impl AsRef<str>]) {
@@ -180,7 +233,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Expands what follows a `$`: `NAME`, `{NAME}` or `{NAME:-DEFAULT}`.
+    /// Expands what follows a `$`: `NAME`, `{NAME}`, `{NAME:-DEFAULT}` or `{NAME:+ALTERNATIVE}`.
     fn read_variable(&mut self) -> String {
         let has_braces = self.skip("{");
         let text = match has_braces {
@@ -191,156 +244,169 @@ impl<'a> Parser<'a> {
         if !has_braces {
             self.rest = rest;
         }
-        let value = match name.parse::<usize>() {
-            Ok(number @ 1..) => self.arguments.get(number - 1),
-            _ => self.variables.get(name),
+        let (value, is_certain) = match name.parse::<usize>() {
+            Ok(1..) if self.flow.is_in_function() => (None, false),
+            Ok(number @ 1..) => (
+                self.arguments.get(number - 1).map(String::as_str),
+                !self.variables.is_tainted,
+            ),
+            _ => (self.variables.get(name), self.variables.is_certain(name)),
         };
+        self.has_guess |= !is_certain;
         let operation = if has_braces { rest } else { "" };
-        let default = operation.trim_start_matches(':').strip_prefix(['-', '=']);
-        match (value, default) {
-            (Some(value), _) if operation.is_empty() => value.clone(),
-            (Some(value), Some(_)) if !value.is_empty() => value.clone(),
-            (_, Some(default)) if !default.contains(['$', '`']) => default.replace(['"', '\''], ""),
+        let value = value.filter(|value| !value.is_empty() || !operation.starts_with(':'));
+        let operation = operation.trim_start_matches(':');
+        let operator = operation.chars().next();
+        let expanded = match (operator, value) {
+            (None | Some('-' | '=' | '?'), Some(value)) => value.to_string(),
+            (None | Some('+'), None) if is_certain => String::new(),
+            // A nested expansion in braces could be nested without limit.
+            (Some('-' | '=' | '+'), _) if !operation.contains("${") => {
+                let nested = commands(
+                    &format!(": {}", &operation[1..]),
+                    self.arguments,
+                    &self.variables,
+                    &mut self.budget,
+                );
+                self.has_guess |= operation.contains('$');
+                nested
+                    .first()
+                    .and_then(|command| Some(command.words.get(1..)?.join(" ")))
+                    .unwrap_or_default()
+            }
             _ => UNKNOWN.to_string(),
+        };
+        if operator == Some('=') {
+            self.variables.guess(name, &expanded);
         }
+        expanded
     }
 
     fn read_parenthesis(&mut self, parenthesis: char) {
         match parenthesis {
             // The name of a function or an array is no command, and neither is an array's content.
             '(' if self.word.is_some() || self.rest.starts_with(')') => {
+                let array = self.word.as_deref().and_then(assignment);
+                self.flow.is_defining = array.is_none();
+                self.variables.is_tainted |= array.is_some();
                 self.until_closed('(', ')');
-                (self.word, self.words) = (None, Vec::new());
+                (self.word, self.words, self.expect) = (None, Vec::new(), Expect::Argument);
             }
-            '(' => self.open_subshells += 1,
-            _ if self.open_subshells > 0 => {
-                self.open_subshells -= 1;
-                self.end_pipeline(false);
+            // An `exit` in a subshell does not end the script, so its commands count as uncertain.
+            '(' => self.flow.open(None, None),
+            _ if self.is_in_patterns => {
+                self.end_word();
+                self.flow.case_branch(&take(&mut self.words));
+                self.is_in_patterns = false;
             }
-            // The patterns of a `case` look like a pipeline.
             _ => {
-                self.end_command();
-                self.commands.truncate(self.pipeline_start);
+                self.end_command(Link::Sequence);
+                self.flow.close();
             }
         }
     }
 
     fn read_redirection(&mut self, direction: char) {
-        self.word.take_if(|word| word.parse::<u8>().is_ok());
+        let descriptor = self.word.take_if(|word| word.parse::<u8>().is_ok());
         self.end_word();
         let is_here_document = direction == '<' && !self.skip("<<") && (self.skip("<-") || self.skip("<"));
         self.rest = self.rest.trim_start_matches(['>', '&', '|']);
-        self.expect = match is_here_document {
-            true => Expect::HereDocument,
-            false => Expect::RedirectedFile,
+        self.expect = match direction {
+            _ if is_here_document => Expect::HereDocument,
+            '>' if descriptor.is_none() => Expect::Output,
+            _ => Expect::Ignored,
         };
     }
 
     fn end_word(&mut self) {
         let Some(word) = self.word.take() else { return };
-        match take(&mut self.expect) {
-            Expect::RedirectedFile => {}
-            Expect::HereDocument => self.delimiter = Some(word),
-            Expect::Argument if !self.words.is_empty() => self.words.push(word),
-            Expect::Argument => match word.as_str() {
-                "if" | "while" | "until" | "{" => self.open_blocks += 1,
-                "fi" | "done" | "esac" | "}" => self.open_blocks = self.open_blocks.saturating_sub(1),
-                "then" | "elif" | "else" | "do" | "!" | "export" | "local" | "readonly" => {}
-                _ => {
-                    self.open_blocks += usize::from(word == "for" || word == "case");
+        match (take(&mut self.expect), &self.words[..]) {
+            (Expect::Ignored, _) => {}
+            (Expect::Output, _) => self.output = Some(word),
+            (Expect::HereDocument, _) => self.delimiter = Some(word),
+            (Expect::Argument, [keyword, subject]) if keyword == "case" => {
+                let subject = (!take(&mut self.has_guess)).then(|| subject.clone());
+                self.flow.open(None, subject);
+                (self.words, self.is_in_patterns) = (Vec::new(), true);
+            }
+            (Expect::Argument, []) if !self.is_in_patterns || word == "esac" => {
+                self.is_in_patterns = false;
+                if word == "for" {
+                    self.flow.open(None, None);
+                }
+                if word == "function" {
+                    (self.flow.is_defining, self.expect) = (true, Expect::Ignored);
+                } else if !self.flow.keyword(&word) {
                     self.words.push(word);
                 }
-            },
+            }
+            (Expect::Argument, _) => self.words.push(word),
         }
     }
 
-    fn end_command(&mut self) {
+    /// `next` is the operator that follows the command.
+    fn end_command(&mut self, next: Link) {
         self.end_word();
-        let words = take(&mut self.words);
-        if !words.iter().all(|word| assignment(word).is_some()) {
-            let variables = self.variables.clone();
-            return self.commands.push(Command { words, variables });
+        let (words, output, has_guess) = (
+            take(&mut self.words),
+            self.output.take(),
+            take(&mut self.has_guess),
+        );
+        let runs = self.flow.runs();
+        if let Some(program) = words.first() {
+            self.flow.finish(&words, !has_guess);
+            let is_tainting = TAINTING.contains(&program.as_str())
+                || program == "set" && words.iter().any(|word| word == "--")
+                || program.contains(UNKNOWN) && assignment(program).is_none();
+            self.variables.is_tainted |= is_tainting && runs != Some(false);
         }
-        // A conditional assignment usually supplies a default.
-        let is_default = self.is_conditional || self.open_blocks > 0;
+        self.flow.link = next;
+        if runs == Some(false) {
+            return;
+        }
+        if !words.iter().all(|word| assignment(word).is_some()) {
+            self.budget = self.budget.saturating_sub(self.variables.size());
+            return self.commands.push(Command {
+                words,
+                variables: self.variables.clone(),
+                output,
+                input: String::new(),
+            });
+        }
         for (name, value) in words.iter().filter_map(|word| assignment(word)) {
-            if !is_default || self.variables.get(name).is_none_or(String::is_empty) {
-                self.variables.insert(name.to_string(), value.to_string());
+            if runs.is_none() || has_guess {
+                self.variables.guess(name, value);
+            }
+            if runs.is_some() {
+                self.variables.set(name, value);
             }
         }
     }
 
-    fn end_pipeline(&mut self, is_next_conditional: bool) {
-        self.end_command();
-        self.pipeline_start = self.commands.len();
-        self.is_conditional = is_next_conditional;
-    }
-
     fn end_line(&mut self) {
-        self.end_pipeline(false);
-        if let Some(delimiter) = self.delimiter.take() {
-            while !self.rest.is_empty() && self.until('\n').trim() != delimiter {}
+        self.end_word();
+        let count = self.commands.len();
+        // A line that ends with `&&` or `||` continues.
+        if !self.words.is_empty() {
+            self.end_command(Link::Sequence);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Separates words by `,` and commands by `;`.
-    fn list(script: &str) -> String {
-        let variables = Variables::from([("DIR".into(), "/a b".into()), ("EMPTY".into(), String::new())]);
-        let commands = commands(script, &["one".into(), "two 2".into()], &variables);
-        let lines = commands.iter().map(|command| command.words.join(","));
-        Vec::from_iter(lines).join(";").replace(UNKNOWN, "?")
-    }
-
-    #[test]
-    fn expands_words_as_the_shell_does() {
-        for (script, expected) in [
-            (r#"a 'b c' "" d\ e"#, "a,b c,,d e"),
-            (r#"a $DIR "$DIR/c" $EMPTY ${DIR}x"#, "a,/a,b,/a b/c,/a,bx"),
-            (r#"a "${NONE:-/d}" ${EMPTY:-e} $NONE ${DIR%b}"#, "a,/d,e,?,?"),
-            (r#"a "$@" $1"#, "a,one,two 2,one"),
-            (r#"a "$(cat "/b c")" x`b`y $((1 << 2))"#, "a,?,x?y,?"),
-            ("a \\\n b # c; d\r\ne#f\r\n", "a,b;e#f"),
-            ("a >b 2>&1 c </d >>e", "a,c"),
-        ] {
-            assert_eq!(list(script), expected, "{script}");
+        let Some(delimiter) = self.delimiter.take() else {
+            return;
+        };
+        let mut input = String::new();
+        while !self.rest.is_empty() {
+            let line = self.until('\n');
+            if line.trim() == delimiter {
+                break;
+            }
+            input.extend(
+                line.chars()
+                    .map(|one| if one == '$' { UNKNOWN } else { one })
+                    .chain(['\n']),
+            );
         }
-    }
-
-    #[test]
-    fn only_commands_are_listed() {
-        for (script, expected) in [
-            ("a;b&c&&d||e|f", "a;b;c;d;e;f"),
-            ("if ! a; then b; else (c); fi; while d; do e; done", "a;b;c;d;e"),
-            ("case $1 in\n a|b) c;;\n *) d\nesac", "case,one,in;c;d"),
-            ("case $1 in a) b;; esac", "b"),
-            ("a() { b; }\nc () {\n d=(\n e f\n)\n}", "b"),
-            ("a <<-'END' >b\n\tc isn't run\n\tEND\nd <<<e\nf", "a;d;f"),
-        ] {
-            assert_eq!(list(script), expected, "{script}");
+        if let Some(command) = self.commands.get_mut(count) {
+            command.input = input;
         }
-    }
-
-    #[test]
-    fn a_conditional_assignment_is_a_default() {
-        assert_eq!(list("export DIR=$DIR/c; a \"$DIR\""), "a,/a b/c");
-        assert_eq!(
-            list("x || DIR=c; if y; then DIR=d B=e; fi; a $DIR $B"),
-            "x;y;a,/a,b,e"
-        );
-        assert_eq!(list("for x in y; do z; done; DIR=c; a $DIR"), "for,x,in,y;z;a,c");
-    }
-
-    #[test]
-    fn a_script_may_end_anywhere() {
-        let script = "ä() { b \"ö${c:-$(d `e`)}\" 'ü' <<E\n\\ä\nE\n}; $ä; f";
-        for (end, _) in script.char_indices() {
-            assert!(!list(&script[..end]).ends_with(";f"));
-        }
-        assert!(list(script).ends_with(";f"));
     }
 }

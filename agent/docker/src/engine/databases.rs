@@ -79,7 +79,8 @@ impl Engine {
         let variables = hostname.into_iter().chain(environment);
         let command = Command {
             words: Vec::from_iter(config.entrypoint.iter().chain(&config.cmd).flatten().cloned()),
-            variables: Variables::from_iter(variables.map(|(name, value)| (name.into(), value.into()))),
+            variables: Variables::from_iter(variables),
+            ..Command::default()
         };
         let nested = nested_volumes::of_container(container);
         // The Engine reads no file while a mount's source is missing, as before the first start of a slot.
@@ -255,3 +256,6 @@ fn may_hold_data(mount: &MountPoint) -> bool {
     );
     mount.rw != Some(false) && mount_source(mount).is_some() && !is_etc_file
 }
+
+#[cfg(test)]
+mod tests;

@@ -176,7 +176,8 @@ pub fn advice(service: &str, task: Option<&Task>) -> Advice {
     }
     if task.is_some_and(|task| task.status.reason == ErrorReason::DatabaseInUse) {
         let explanation = "two servers on one directory destroy a database. Give each its own volume, as with \
-            {{.Task.Slot}} in the name, or keep only one of them. See the tasks";
+            {{.Task.Slot}} in the name, or keep only one of them. Only if one of them runs no such server, \
+            label its service skep.volume.shared=true. See the tasks";
         return Advice::new(explanation, list_tasks(service));
     }
     if task.is_some_and(stays_complete) {

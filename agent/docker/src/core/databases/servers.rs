@@ -3,7 +3,7 @@
 
 use skep_model::database::Server;
 
-use crate::core::shell_script::Command;
+use crate::core::shell_script::{Command, UNKNOWN};
 
 /// The settings that make Redis a replica, which gets its data from its primary.
 pub const REPLICA: [&str; 2] = ["replicaof", "slaveof"];
@@ -110,7 +110,7 @@ impl<'a> Start<'a> {
         let lines = config.lines().filter_map(|line| line.split('#').next());
         let from_file = lines.map(|line| setting(line.trim()));
         let settings = Settings(from_file.chain(self.options.0.iter().cloned()).collect());
-        let variable = self.call.variables.get("PGDATA").map(String::as_str);
+        let variable = self.call.variables.get("PGDATA");
         let directory = (settings.first_of(self.row.directory))
             .or(variable.filter(|_| self.row.server == Server::PostgreSql))
             .unwrap_or(self.row.default_directory);
@@ -179,15 +179,13 @@ fn redis_files(settings: &Settings) -> Option<Vec<String>> {
         let name = settings.get("appendfilename").unwrap_or("appendonly.aof");
         files.push(format!("{dir}/{name}"));
     }
+    files.retain(|file| !file.contains(UNKNOWN));
     (!files.is_empty()).then_some(files)
 }
 
 /// Bitnami's images take their settings from variables, such as `REDIS_AOF_ENABLED`.
 fn bitnami_settings(row: &Row, name: &str, call: &Command) -> Vec<(String, String)> {
-    let variable = |suffix: &str| {
-        let value = call.variables.get(&format!("{}_{suffix}", name.to_uppercase()));
-        value.map(String::as_str)
-    };
+    let variable = |suffix: &str| call.variables.get(&format!("{}_{suffix}", name.to_uppercase()));
     let default_directory = format!("/bitnami/{name}/data");
     let is_replica = matches!(variable("REPLICATION_MODE"), Some("slave" | "replica"));
     let settings = [

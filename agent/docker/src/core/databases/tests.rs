@@ -19,7 +19,14 @@ fi
 exec "$@"
 "#;
 
-const FILES: [(&str, &str); 12] = [
+const FILES: [(&str, &str); 16] = [
+    ("/start", "#!/usr/bin/env bash\nexec redis-server\n"),
+    ("/tool", "#!/usr/bin/python3\npostgres = 1\n"),
+    ("/etc/main.conf", "save \"\"\ninclude /etc/redis.conf\n"),
+    (
+        "/roles.sh",
+        "case \"$1\" in\n redis) exec redis-server;;\n web|api) exec httpd;;\nesac\nexec \"$@\"\n",
+    ),
     (
         "/etc/redis.conf",
         "# dir /old\r\ndir \"/data/main\"\r\nsave \"\"\r\nappendonly yes\r\n",
@@ -54,12 +61,12 @@ const FILES: [(&str, &str); 12] = [
 
 /// `server` is the image's own program.
 fn found(server: &str, line: &str) -> String {
-    let variables = Variables::from([
-        ("PATH".into(), "/sbin:/usr/local/bin".into()),
-        ("PGDATA".into(), "/pgdata".into()),
-        ("HOSTNAME".into(), "h1".into()),
+    let variables = Variables::from_iter([
+        ("PATH", "/sbin:/usr/local/bin"),
+        ("PGDATA", "/pgdata"),
+        ("HOSTNAME", "h1"),
     ]);
-    let command = shell_script::commands(line, &[], &variables).remove(0);
+    let command = shell_script::commands(line, &[], &variables, &mut { BUDGET }).remove(0);
     let entrypoint = ENTRYPOINT.replace("SERVER", server);
     let mut image = BTreeMap::from(FILES);
     image.insert("/usr/local/bin/docker-entrypoint.sh", &entrypoint);
@@ -151,6 +158,25 @@ fn recognizes_redis_and_valkey() {
                 r#"sh -c 'redis-server --requirepass "$(cat /run/secrets/a)"'"#,
                 "Redis /data dump.rdb",
             ),
+            ("/start", "Redis /data dump.rdb"),
+            ("/roles.sh redis", "Redis /data dump.rdb"),
+            ("redis-server /etc/main.conf", &format!("Redis /data/main {aof}")),
+            (
+                "sh -c 'exec redis-server ${PRIMARY:+--replicaof $PRIMARY 1}'",
+                "Redis /data dump.rdb",
+            ),
+            (
+                r#"env ROLE=primary sh -c 'if [ "$ROLE" = replica ]; then redis-server --replicaof a 1; else redis-server; fi'"#,
+                "Redis /data dump.rdb",
+            ),
+            (
+                "sh -c 'echo dir /srv >/tmp/conf; redis-server /tmp/conf'",
+                "Redis /srv dump.rdb",
+            ),
+            (
+                "sh -c 'redis-server --dbfilename $(hostname).rdb'",
+                "Redis /data h1.rdb",
+            ),
             ("/start.sh --port 1", "Redis /srv dump.rdb"),
             (
                 "/wrap.sh setpriv --reuid redis -- redis-server",
@@ -198,6 +224,9 @@ fn other_programs_are_no_servers() {
         "sh -c 'echo postgres; chown postgres /a; pg_ctl status; postgres --version # postgres'",
         "docker-entrypoint.sh mongos --configdb a",
         "docker-php-entrypoint php-fpm",
+        "/roles.sh web",
+        r#"env URL=a sh -c 'if [ -z "$URL" ]; then redis-server --daemonize yes; fi; exec httpd'"#,
+        "/tool",
         "/missing.sh",
         "/loop.sh",
         "sh -c",
@@ -214,7 +243,7 @@ fn redis_without_data_of_its_own_is_no_server() {
         "docker-entrypoint.sh --replicaof primary 6379",
         "redis-server '--slaveof primary 6379'",
         "redis-server /etc/replica.conf",
-        "sh -c 'if [ $SLOT = 1 ]; then redis-server; else redis-server --replicaof a 1; fi'",
+        "sh -c 'if [ $(slot) = 1 ]; then redis-server; else redis-server --replicaof a 1; fi'",
         "sh -c 'echo replicaof a 1 >/tmp/conf; redis-server /tmp/conf'",
         "env REDIS_REPLICATION_MODE=slave /opt/bitnami/scripts/redis/run.sh",
         "redis-server --save '' --appendonly no",
@@ -223,8 +252,29 @@ fn redis_without_data_of_its_own_is_no_server() {
         "redis-server /etc/cache.conf",
         r#"env 'VALKEY_EXTRA_FLAGS=--save ""' valkey-server"#,
         "env REDIS_AOF_ENABLED=no /opt/bitnami/scripts/redis/run.sh",
-        "sh -c 'redis-server --dir /data/$(hostname)'",
+        "sh -c 'redis-server --dir /data/$(date)'",
+        "sh -c 'redis-server --dbfilename $RANDOM.rdb'",
+        "env PRIMARY=a sh -c 'exec redis-server ${PRIMARY:+--replicaof $PRIMARY 1}'",
+        "sh -c 'cat >/tmp/conf <<END\nport $PORT\nsave \"\"\nEND\nredis-server /tmp/conf'",
+        r#"sh -c 'printf "port 1\nsave \"\"\n" >conf; redis-server conf'"#,
     ] {
         assert_eq!(found("redis-server", line), "", "{line}");
+    }
+}
+
+#[test]
+fn hostile_scripts_and_files_end() {
+    let command = Command {
+        words: vec!["/a.sh".into()],
+        ..Command::default()
+    };
+    for text in [
+        format!("A=a;{}", "A=$A$A;".repeat(100)),
+        "/a.sh \"$@\" \"$@\" a;".repeat(100),
+        "(".repeat(200_000),
+        format!("redis-server /a.sh\n{}", "include /a.sh\n".repeat(1000)),
+    ] {
+        let files = Files::from([("/a.sh".into(), Some(text))]);
+        assert!(recognize(&command, "/", &files).is_ok_and(|found| found.len() <= 1));
     }
 }
