@@ -68,7 +68,13 @@ pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool, missi
         let kept = existing.flat_map(|service| kept_volumes::mounts(&service.spec));
         kept.map(|mount| mount.target.clone()).collect()
     });
-    kept_volumes::add(spec, paths.iter().map(String::as_str));
+    let deployed = swarm.service(&spec.name);
+    let is_nested =
+        |path: &&str| deployed.is_some_and(|service| kept_volumes::is_nested(&service.spec, path));
+    kept_volumes::add(
+        spec,
+        paths.iter().map(String::as_str).filter(|path| !is_nested(path)),
+    );
 }
 
 /// Warns about each [late mount](image_files::LateMount), unless its image has nothing at the mount's target.

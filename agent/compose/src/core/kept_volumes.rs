@@ -8,6 +8,7 @@ use skep_model::{Mount, MountKind, STACK_LABEL, ServiceSpec};
 use skep_orchestrator::labels;
 use skep_orchestrator::placement_labels::AFFINITY_LABEL;
 use skep_orchestrator::state::mode_of;
+use skep_orchestrator::volume_data::bind_mounts::is_within;
 
 pub const SERVICE_ID: &str = "{{.Service.ID}}";
 pub const SLOT: &str = "{{.Task.Slot}}";
@@ -45,6 +46,17 @@ pub fn add<'a>(spec: &mut ServiceSpec, paths: impl IntoIterator<Item = &'a str>)
             spec.task.container.mounts.push(mount);
         }
     }
+}
+
+/// Whether the deployed service leaves the image's volume at `path` to its node, which keeps it inside the named
+/// volume above. A kept volume would hide that data.
+pub fn is_nested(deployed: &ServiceSpec, path: &str) -> bool {
+    let mut mounts = deployed.task.container.mounts.iter();
+    !is_mounted(deployed, path)
+        && mounts.any(|mount| {
+            let is_named = mount.is_local_volume() && mount.source != name(&deployed.name, &mount.target);
+            is_named && !mount.read_only && is_within(path, mount.target.trim_end_matches('/'))
+        })
 }
 
 /// Returns the mounts of the spec's kept volumes.

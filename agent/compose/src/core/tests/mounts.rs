@@ -47,6 +47,17 @@ fn anonymous_and_image_volumes_are_kept_for_each_slot() {
 }
 
 #[test]
+fn a_deployed_service_keeps_its_nested_volume() {
+    let mut deployed = spec(json!({"volumes": [{"type": "volume", "source": "data", "target": "/pg"}]}));
+    kept_volumes::add(&mut deployed, ["/pg/kept", "/cache"]);
+    let paths = ["/pg/data", "/pg/kept", "/pg", "/pgdata", "/cache/new"];
+    assert_eq!(
+        paths.map(|path| kept_volumes::is_nested(&deployed, path)),
+        [true, false, false, false, false]
+    );
+}
+
+#[test]
 fn a_missing_path_is_created_unless_the_service_is_placed() {
     let is_created = |web: Value, is_remote| {
         let (stack, _) = run(&json!({"web": web}), &swarm(), is_remote);
