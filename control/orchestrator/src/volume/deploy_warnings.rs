@@ -46,18 +46,18 @@ pub fn warnings(state: &ClusterState, spec: &ServiceSpec, now: Timestamp) -> Vec
     let tasks = next_tasks(&state, &service);
     let mut warnings = BTreeSet::from_iter(tasks.iter().find_map(|task| overlaps(&state, spec, task)));
     for task in tasks {
-        let conflicts = duplicates::conflicts(&state, &task).into_iter();
-        warnings.extend(
-            conflicts
-                .filter(|conflict| conflict.is_pinned)
-                .map(|conflict| conflict.error()),
-        );
+        let mut conflicts = duplicates::conflicts(&state, &task);
+        conflicts.retain(|conflict| conflict.is_pinned);
+        warnings.extend(conflicts.iter().map(|conflict| conflict.error()));
         warnings.extend(waits(&state, &task));
         let records = pins::task_records(&state, &task);
         for mount in lookup::mounts(&state, &task) {
             warnings.extend(returns(&state, &task, &mount));
             warnings.extend(chooses(&state, &task, &mount));
-            warnings.extend(runs_apart(&state, &service, &task, &records, &mount));
+            // A duplicate waits for the volume, and gets none of its own.
+            if conflicts.is_empty() {
+                warnings.extend(runs_apart(&state, &service, &task, &records, &mount));
+            }
         }
     }
     warnings.into_iter().collect()
