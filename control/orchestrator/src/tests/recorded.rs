@@ -70,10 +70,7 @@ fn apply_gives_the_recorded_results() {
         files::create(LEVEL, |recording| replay(LEVEL, recording));
     }
     for level in 1..=LEVEL {
-        match files::read(level) {
-            Some(recording) => replay(level, &recording),
-            // The newest level is recorded when its rules are complete.
-            None => assert!(level > 1 && level == LEVEL, "level {level} has no recording"),
-        }
+        let recording = files::read(level).unwrap_or_else(|| panic!("level {level} has no recording"));
+        replay(level, &recording);
     }
 }
