@@ -3,20 +3,20 @@
 use super::variables::UNKNOWN;
 
 /// `None` if only the running script knows.
-pub type Known = Option<bool>;
+pub type Truth = Option<bool>;
 
-fn and(one: Known, other: Known) -> Known {
+fn and(one: Truth, other: Truth) -> Truth {
     match (one, other) {
         (Some(false), _) | (_, Some(false)) => Some(false),
         _ => one.and(other),
     }
 }
 
-fn not(value: Known) -> Known {
+fn not(value: Truth) -> Truth {
     value.map(|value| !value)
 }
 
-fn or(one: Known, other: Known) -> Known {
+fn or(one: Truth, other: Truth) -> Truth {
     not(and(not(one), not(other)))
 }
 
@@ -32,11 +32,11 @@ pub enum Link {
 /// An `if`, a `case`, a loop, a group, a subshell or the body of a function.
 struct Block {
     /// Whether the script reaches the block.
-    is_entered: Known,
+    is_entered: Truth,
     /// Whether the current branch runs.
-    is_taken: Known,
+    is_taken: Truth,
     /// Whether the current branch or an earlier one runs.
-    was_taken: Known,
+    was_taken: Truth,
     /// The word that a `case` compares.
     subject: Option<String>,
     is_in_function: bool,
@@ -46,7 +46,7 @@ struct Block {
 pub struct Flow {
     blocks: Vec<Block>,
     /// Whether the last command has succeeded.
-    status: Known,
+    status: Truth,
     pub link: Link,
     is_negated: bool,
     /// Whether the next group is the body of a function.
@@ -56,7 +56,7 @@ pub struct Flow {
 
 impl Flow {
     /// Whether the current command runs.
-    pub fn runs(&self) -> Known {
+    pub fn runs(&self) -> Truth {
         let linked = match self.link {
             Link::Sequence => Some(true),
             Link::And => self.status,
@@ -75,7 +75,7 @@ impl Flow {
     }
 
     /// Opens a block. `subject` is the word of a `case`, if that is known.
-    pub fn open(&mut self, is_taken: Known, subject: Option<String>) {
+    pub fn open(&mut self, is_taken: Truth, subject: Option<String>) {
         let is_function = std::mem::take(&mut self.is_defining);
         let is_entered = self.runs();
         self.blocks.push(Block {
@@ -122,7 +122,7 @@ impl Flow {
         self.branch(results.fold(Some(false), or));
     }
 
-    fn branch(&mut self, condition: Known) {
+    fn branch(&mut self, condition: Truth) {
         if let Some(block) = self.blocks.last_mut() {
             block.is_taken = and(not(block.was_taken), condition);
             block.was_taken = or(block.was_taken, condition);
@@ -149,7 +149,7 @@ impl Flow {
     }
 }
 
-fn test(operands: &[&str]) -> Known {
+fn test(operands: &[&str]) -> Truth {
     match *operands {
         _ if operands.iter().any(|operand| operand.contains(UNKNOWN)) => None,
         [] => Some(false),
@@ -163,6 +163,6 @@ fn test(operands: &[&str]) -> Known {
 }
 
 /// Knows the result only for a pattern without wildcards.
-fn matches(text: &str, pattern: &str) -> Known {
+fn matches(text: &str, pattern: &str) -> Truth {
     (!text.contains(UNKNOWN) && !pattern.contains(['*', '?', '[', UNKNOWN])).then(|| text == pattern)
 }
