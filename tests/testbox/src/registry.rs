@@ -84,9 +84,13 @@ impl Registry {
             );
         }
         let Some((file, kind)) = self.find(path) else {
+            // The Engine reports a missing image only for the error code of the distribution specification.
+            let error = r#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown"}]}"#;
+            let body = if method == "GET" { error } else { "" };
             return write!(
                 connection,
-                "HTTP/1.1 404 Not Found\r\n{head}Content-Length: 0\r\n\r\n"
+                "HTTP/1.1 404 Not Found\r\n{head}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+                error.len()
             );
         };
         let digest = file
