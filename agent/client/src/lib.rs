@@ -164,15 +164,21 @@ impl Lines {
                 }
                 continue;
             }
-            match self.body.frame().await {
-                None => return Ok(None),
-                Some(frame) => {
-                    let frame = frame.context("the agent closed the connection without responding")?;
-                    self.buffer
-                        .extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new()));
-                }
+            if !self.read_more().await? {
+                return Ok(None);
             }
         }
+    }
+
+    /// Returns `false` at the end of the stream.
+    async fn read_more(&mut self) -> anyhow::Result<bool> {
+        let Some(frame) = self.body.frame().await else {
+            return Ok(false);
+        };
+        let frame = frame.context("the agent closed the connection without responding")?;
+        self.buffer
+            .extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new()));
+        Ok(true)
     }
 }
 
@@ -188,6 +194,13 @@ pub async fn follow(path: &str) -> anyhow::Result<Lines> {
         body: response.into_body(),
         buffer: BytesMut::new(),
     })
+}
+
+/// Returns at least the first `len` bytes of a response, or all of a shorter one.
+pub async fn get_prefix(path: &str, len: usize) -> anyhow::Result<Bytes> {
+    let mut stream = follow(path).await?;
+    while stream.buffer.len() < len && stream.read_more().await? {}
+    Ok(stream.buffer.freeze())
 }
 
 /// Sends an HTTP upgrade request, which opens a raw connection to a task. Returns a description of the task,

@@ -68,13 +68,32 @@ pub async fn keep(spec: &mut ServiceSpec, swarm: &Swarm, is_dry_run: bool, missi
         let kept = existing.flat_map(|service| kept_volumes::mounts(&service.spec));
         kept.map(|mount| mount.target.clone()).collect()
     });
-    let deployed = swarm.service(&spec.name);
-    let is_nested =
-        |path: &&str| deployed.is_some_and(|service| kept_volumes::is_nested(&service.spec, path));
-    kept_volumes::add(
-        spec,
-        paths.iter().map(String::as_str).filter(|path| !is_nested(path)),
-    );
+    let mut kept = Vec::new();
+    for path in &paths {
+        if !is_left_to_node(spec, swarm, path).await {
+            kept.push(path.as_str());
+        }
+    }
+    kept_volumes::add(spec, kept);
+}
+
+/// Whether the task's node keeps the image's volume at `path` inside the named volume above it. That data, unlike a kept
+/// volume, outlasts the service. A deployed service goes on with what it has.
+async fn is_left_to_node(spec: &ServiceSpec, swarm: &Swarm, path: &str) -> bool {
+    match swarm.service(&spec.name) {
+        Some(deployed) if kept_volumes::is_nested(&deployed.spec, path) => true,
+        Some(deployed) if kept_volumes::is_mounted(&deployed.spec, path) => false,
+        _ if !kept_volumes::may_nest(spec, path) => false,
+        _ => images::is_empty_volume(&spec.task.container.image, path)
+            .await
+            .unwrap_or_else(|error| {
+                say_error!(
+                    "Cannot read {path} in {}, so it gets a volume of its own: {error:#}",
+                    spec.task.container.image
+                );
+                false
+            }),
+    }
 }
 
 /// Warns about each [late mount](image_files::LateMount), unless its image has nothing at the mount's target.

@@ -36,6 +36,7 @@ pub const TESTS: &[Test<Fixture>] = &[
         "compose_pulls_an_image_for_its_volumes",
         placement::pulls_an_image_for_its_volumes,
     ),
+    slow("compose_keeps_a_nested_volume", placement::keeps_a_nested_volume),
     slow(
         "compose_warns_about_files_that_a_volume_may_not_get",
         placement::warns_about_files_that_a_volume_may_not_get,

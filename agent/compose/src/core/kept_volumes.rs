@@ -4,10 +4,10 @@
 //! Each such volume gets a name with the service's id and the slot. The id makes a service that is removed
 //! and deployed again start with new volumes, as after `docker compose down`. The old volumes remain.
 
-use skep_model::{Mount, MountKind, STACK_LABEL, ServiceSpec};
+use skep_model::{Mount, MountKind, STACK_LABEL, ServiceMode, ServiceSpec};
 use skep_orchestrator::labels;
 use skep_orchestrator::placement_labels::AFFINITY_LABEL;
-use skep_orchestrator::state::mode_of;
+use skep_orchestrator::state::{is_job, mode_of};
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 
 pub const SERVICE_ID: &str = "{{.Service.ID}}";
@@ -57,6 +57,20 @@ pub fn is_nested(deployed: &ServiceSpec, path: &str) -> bool {
             let is_named = mount.is_local_volume() && mount.source != name(&deployed.name, &mount.target);
             is_named && !mount.read_only && is_within(path, mount.target.trim_end_matches('/'))
         })
+}
+
+/// Whether a node would keep an empty volume of the image at `path`, and the service would stay with that data. An
+/// external volume may have another driver, and has no label of the stack.
+pub fn may_nest(spec: &ServiceSpec, path: &str) -> bool {
+    let mounts = spec.task.container.mounts.iter();
+    let above = mounts.filter(|mount| is_within(path, mount.target.trim_end_matches('/')));
+    let is_own = |mount: &Mount| {
+        let is_named = mount.is_local_volume() && !mount.source.contains("{{");
+        is_named && !mount.read_only && mount.volume.labels.contains_key(STACK_LABEL)
+    };
+    let has_several = matches!(&spec.mode, Some(ServiceMode::Replicated(mode)) if mode.replicas > Some(1));
+    above.max_by_key(|mount| mount.target.len()).is_some_and(is_own)
+        && !(has_several || is_job(spec) || is_mounted(spec, path) || path.contains(':'))
 }
 
 /// Returns the mounts of the spec's kept volumes.

@@ -11,9 +11,9 @@ use skep_orchestrator::state::is_job;
 use skep_orchestrator::volume_data::records::duplicates::is_shared;
 
 use super::desired_stack::{Stack, StackService};
-use super::diff;
 use super::progress::is_active;
 use super::swarm_state::Swarm;
+use super::{diff, kept_volumes};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
@@ -141,10 +141,18 @@ pub fn orphan_conflicts(stack: &Stack, swarm: &Swarm, orphans: &[&Service]) -> V
     let new = specs.filter(|spec| swarm.service(&spec.name).is_none() && !is_shared(spec));
     let conflict = |new: &ServiceSpec, old: &ServiceSpec| {
         let volume = written_volumes(new).find(|name| written_volumes(old).any(|other| other == *name))?;
+        let left = kept_volumes::mounts(old).map(|mount| {
+            let path = &mount.target;
+            format!(
+                ". The new service then starts with {path} empty: save that data first, or keep the old name"
+            )
+        });
         Some(format!(
             "the new service {} writes to volume {volume} of service {}, which the project no longer has. \
-             Deploy with --prune, which removes that service and keeps the volume",
-            new.name, old.name
+             Deploy with --prune, which removes that service and keeps the volume{}",
+            new.name,
+            old.name,
+            String::from_iter(left)
         ))
     };
     let orphans = || orphans.iter().filter(|old| !is_shared(&old.spec));

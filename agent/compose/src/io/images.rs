@@ -6,8 +6,11 @@ use anyhow::{Context, bail};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use skep_client::{delete, escape, exists, get, post, with_registry_auth_bytes};
+use skep_client::{delete, escape, exists, get, get_prefix, post, with_registry_auth_bytes};
 use skep_model::{HealthConfig, Platform};
+
+/// More than the tar archive of an empty directory has, with its extended attributes.
+const MAX_EMPTY_ARCHIVE_BYTES: usize = 16 << 10;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -55,14 +58,42 @@ pub async fn has_health_check(image: &str) -> anyhow::Result<bool> {
     Ok(check.is_some_and(|check| check.test.first().is_some_and(|kind| kind != "NONE")))
 }
 
-/// Whether the image has a file or a directory at `path`. The Engine shows only the files of containers, so this
-/// creates one, and removes it without starting it. Fails if the Engine lacks the image.
+/// Whether the image has a file or a directory at `path`. Fails if the Engine lacks the image.
 pub async fn has_path(image: &str, path: &str) -> anyhow::Result<bool> {
+    let (id, archive) = create_probe(image, path).await?;
+    let found = exists(&archive).await;
+    remove_probe(&id).await?;
+    found
+}
+
+/// Whether the image's `VOLUME` at `path` is an empty directory. Fails if the Engine lacks the image.
+pub async fn is_empty_volume(image: &str, path: &str) -> anyhow::Result<bool> {
+    let (id, archive) = create_probe(image, path).await?;
+    let start = get_prefix(&archive, MAX_EMPTY_ARCHIVE_BYTES).await;
+    remove_probe(&id).await?;
+    let start = start?;
+    let mut archive = tar::Archive::new(&start[..]);
+    let mut entries = archive.entries()?;
+    let is_dir = entries
+        .next()
+        .transpose()?
+        .is_some_and(|first| first.header().entry_type().is_dir());
+    Ok(is_dir && entries.next().is_none())
+}
+
+/// Creates a container that never starts, because the Engine shows only the files of containers. Returns its id, and
+/// the URL of `path` in it.
+async fn create_probe(image: &str, path: &str) -> anyhow::Result<(String, String)> {
     let request = json!({"Image": image, "Cmd": ["true"], "HostConfig": {"NetworkMode": "none"}});
     let Created { id } = post("/containers/create", &request).await?;
-    let found = exists(&format!("/containers/{id}/archive?path={}", escape(path))).await;
-    delete::<IgnoredAny>(&format!("/containers/{id}?v=1")).await?;
-    found
+    let archive = format!("/containers/{id}/archive?path={}", escape(path));
+    Ok((id, archive))
+}
+
+async fn remove_probe(id: &str) -> anyhow::Result<()> {
+    delete::<IgnoredAny>(&format!("/containers/{id}?v=1"))
+        .await
+        .map(drop)
 }
 
 /// Pulls the image for `platform`, or for the Engine's own. `login` is the header `X-Registry-Auth`.

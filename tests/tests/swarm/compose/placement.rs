@@ -202,3 +202,57 @@ fn remove(fixture: &Fixture, node_with_data: usize) -> Result<()> {
     }
     Ok(())
 }
+
+/// An empty `VOLUME` below a named volume outlasts its service. One with files is a kept volume, as in Compose.
+pub fn keeps_a_nested_volume(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
+    let script = "mkdir -p /app/data /app/modules; touch /app/modules/shipped";
+    node.engine(&[
+        "run",
+        "--name=nested",
+        "--network=none",
+        "busybox",
+        "sh",
+        "-c",
+        script,
+    ])?
+    .ok()?;
+    node.engine(&[
+        "commit",
+        "--change=VOLUME /app/data /app/modules",
+        "nested",
+        "nested",
+    ])?
+    .ok()?;
+    node.engine(&["rm", "nested"])?.ok()?;
+    let project = Project::new(fixture, "nested")?;
+    for (name, starts) in [("old", "1"), ("renamed", "2")] {
+        let service = json!({
+            "image": "nested", "volumes": ["app:/app"], "stop_grace_period": "0s",
+            "command": "sh -c 'echo >>/app/data/log; touch /ready; exec sleep 999'",
+            "deploy": {"placement": {"constraints": ["node.hostname==node1"]}},
+        });
+        let file = json!({"services": {name: service}, "volumes": {"app": {}}});
+        project.write("compose.yaml", &file.to_string())?;
+        let plan = project.deploy(&["--prune"])?.ok()?;
+        ensure!(
+            plan.contains("keeps /app/modules") && !plan.contains("keeps /app/data"),
+            "{plan}"
+        );
+        let task = swarm::containers(&fixture.cluster, &format!("nested_{name}"))?.remove(0);
+        let count = [
+            "exec",
+            &task.id,
+            "sh",
+            "-c",
+            "test -e /ready && wc -l </app/data/log",
+        ];
+        let (seen, _) = until("the task's write", DEFAULT_TIMEOUT, || {
+            node.engine(&count)?.ok().map(Some)
+        })?;
+        ensure!(seen.trim() == starts, "{name} has seen {seen} starts");
+    }
+    fixture.docker(&["stack", "rm", "nested"])?;
+    swarm::wait_for_removal(&fixture.cluster, "nested_renamed", DEFAULT_TIMEOUT)?;
+    node.engine(&["image", "rm", "nested"])?.ok().map(drop)
+}

@@ -58,6 +58,24 @@ fn a_deployed_service_keeps_its_nested_volume() {
 }
 
 #[test]
+fn a_volume_is_nested_only_where_its_node_keeps_it() {
+    let may_nest = |web: Value| kept_volumes::may_nest(&spec(web), "/pg/data");
+    let volume = |name: &str| json!({"type": "volume", "source": name, "target": "/pg"});
+    assert!(may_nest(json!({"volumes": [volume("data")]})));
+    assert!(!may_nest(
+        json!({"volumes": [volume("data")], "deploy": {"replicas": 2}})
+    ));
+    assert!(!may_nest(json!({"volumes": [volume("nfs")]})));
+    assert!(!may_nest(
+        json!({"volumes": [{"type": "volume", "target": "/pg"}]})
+    ));
+    assert!(!may_nest(
+        json!({"volumes": [volume("data"), {"type": "volume", "target": "/pg/data"}]})
+    ));
+    assert!(!may_nest(json!({})));
+}
+
+#[test]
 fn a_missing_path_is_created_unless_the_service_is_placed() {
     let is_created = |web: Value, is_remote| {
         let (stack, _) = run(&json!({"web": web}), &swarm(), is_remote);
