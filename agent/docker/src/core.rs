@@ -8,5 +8,6 @@ pub mod driver_protocol;
 pub mod engine_version;
 pub mod secret_files;
 pub(crate) mod shell_script;
+pub mod slot_paths;
 pub(crate) mod swarm_ipsec;
 pub mod userns_remap;

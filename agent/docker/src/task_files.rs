@@ -14,6 +14,7 @@ use skep_common::{FileContext, FileError, default_if_not_found, if_found};
 use skep_model::TaskId;
 
 use crate::core::secret_files::SecretFile;
+use crate::core::slot_paths::{MOUNTS_SUFFIX, SLOTS_DIR};
 use crate::core::userns_remap::UsernsRemap;
 
 /// An empty file in the directory of a task that still ran when Docker was stopped.
@@ -22,17 +23,21 @@ const STOPPED_FILE: &str = "stopped-with-docker";
 /// A file's path on the host, and its path in the container.
 pub type FileMount = (PathBuf, String);
 
-/// The two root directories for task files: one on disk and one in memory. Each task has a subdirectory in
-/// both, named after the task's id.
+/// The root directories for task files: on disk, in memory, and for mounts of volumes. Each task has a subdirectory in
+/// each, named after the task's id.
 #[derive(Clone, Debug)]
 pub struct TaskFiles {
     disk: PathBuf,
     memory: PathBuf,
+    mounts: PathBuf,
 }
 
 impl TaskFiles {
     pub fn new(state_dir: &Path, run_dir: &Path) -> TaskFiles {
+        let mut mounts = run_dir.components().as_path().as_os_str().to_owned();
+        mounts.push(MOUNTS_SUFFIX);
         TaskFiles {
+            mounts: mounts.into(),
             disk: state_dir.join("tasks"),
             memory: run_dir.join("tasks"),
         }
@@ -45,6 +50,11 @@ impl TaskFiles {
     /// The task's directory on disk.
     pub fn directory(&self, task_id: &TaskId) -> PathBuf {
         self.disk.join(task_id.as_str())
+    }
+
+    /// The directory for the task's [mount points](crate::core::slot_paths::mount_point).
+    pub fn mounts_directory(&self, task_id: &TaskId) -> PathBuf {
+        self.mounts.join(task_id.as_str())
     }
 
     /// Records that a stop of Docker ends the task. The record outlasts a reboot.
@@ -87,9 +97,11 @@ impl TaskFiles {
         Ok(mounts)
     }
 
-    /// Removes the task's secrets and configs. Succeeds if there are none.
+    /// Removes what only a running container needs: the task's secrets, configs and mount points. Succeeds if there are
+    /// none.
     pub fn remove_secrets(&self, task_id: &TaskId) -> Result<(), FileError> {
-        remove(&self.memory.join(task_id.as_str()))
+        remove(&self.memory.join(task_id.as_str()))?;
+        remove_mount_points(&self.mounts_directory(task_id))
     }
 
     /// Removes all files of the task. Succeeds if there are none.
@@ -101,7 +113,7 @@ impl TaskFiles {
     /// Ids of the tasks that have files.
     pub fn task_ids(&self) -> Result<BTreeSet<TaskId>, FileError> {
         let mut ids = BTreeSet::new();
-        for root in [&self.disk, &self.memory] {
+        for root in [&self.disk, &self.memory, &self.mounts] {
             let entries = if_found(fs::read_dir(root)).on_file("list", root)?;
             let entries = entries.into_iter().flatten().flatten();
             ids.extend(entries.map(|e| TaskId::from(&*e.file_name().to_string_lossy())));
@@ -146,9 +158,36 @@ fn remove(directory: &Path) -> Result<(), FileError> {
     default_if_not_found(fs::remove_dir_all(directory)).on_file("remove", directory)
 }
 
+/// Unmounts and removes a tree of empty directories. Deletes no file, because the mounts hold users' data.
+fn remove_mount_points(directory: &Path) -> Result<(), FileError> {
+    while umount2(directory, MntFlags::MNT_DETACH).is_ok() {}
+    // A mount point is inside `SLOTS_DIR`. If it is still mounted, its contents must stay.
+    if !directory
+        .parent()
+        .is_some_and(|parent| parent.ends_with(SLOTS_DIR))
+    {
+        let entries = if_found(fs::read_dir(directory)).on_file("list", directory)?;
+        for entry in entries.into_iter().flatten() {
+            remove_mount_points(&entry.on_file("list", directory)?.path())?;
+        }
+    }
+    default_if_not_found(fs::remove_dir(directory)).on_file("remove", directory)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_contents_of_a_mount_point_are_never_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = TaskFiles::new(&dir.path().join("state"), &dir.path().join("run/"));
+        let data = dir.path().join("run-mounts/t1/0/.skep-slots/db.1/empty");
+        fs::create_dir_all(&data).unwrap();
+        assert_eq!(files.clear().len(), 1);
+        fs::remove_dir(&data).unwrap();
+        assert!(files.clear().is_empty() && files.task_ids().unwrap().is_empty());
+    }
 
     #[test]
     fn task_files_are_listed_and_removed() {

@@ -3,16 +3,19 @@
 
 mod adoption;
 mod dir;
+mod empty_starts;
 mod images;
 mod renames;
 
+use std::path::Path;
 use std::time::Duration;
 
 use skep_common::blocking::in_place;
+use skep_docker::core::slot_paths;
 use skep_docker::engine::Engine;
 use skep_docker::engine::create::CreateParams;
 use skep_docker::engine::nested_volumes;
-use skep_model::Assignments;
+use skep_model::{Assignments, TaskAssignment};
 use tokio::sync::Mutex;
 
 use self::adoption::{Adoptions, Unadopted};
@@ -36,7 +39,8 @@ impl NestedVolumes {
         }
     }
 
-    /// Adds a mount for each nested volume that is kept.
+    /// Adds a mount for each nested volume that is kept. `mounts_dir` is the task's directory for mount points. The slot's
+    /// directory need not exist before the start, so the Engine can still fill an empty named volume from the image.
     ///
     /// # Errors
     /// A transient error means that the task must wait. The message is meant for users.
@@ -44,6 +48,7 @@ impl NestedVolumes {
         &self,
         assignments: &Assignments,
         params: &mut CreateParams,
+        mounts_dir: &Path,
     ) -> Result<(), VolumeError> {
         let body = &mut params.body;
         let slot = body.labels.as_ref().and_then(nested_volumes::slot_of);
@@ -51,13 +56,20 @@ impl NestedVolumes {
             return Ok(());
         };
         let (image_id, paths) = self.images.engine.image_volumes(image).await?;
-        for nested in nested_volumes::find(host, &paths) {
+        for (index, nested) in nested_volumes::find(host, &paths).into_iter().enumerate() {
             let Some(root) = self.images.root_if_kept(&image_id, &nested).await? else {
                 continue;
             };
             let unadopted = self.adopt_all().await?;
             let chosen = in_place(|| renames::choose(assignments, &nested, &root, &slot, &unadopted))?;
-            nested.mount(host, &root, &chosen, self.images.engine.api_minor());
+            let mount = if self.images.engine.api_minor() >= nested_volumes::SUBPATH_SINCE {
+                nested.subpath_mount(&chosen)
+            } else {
+                let path = slot_paths::mount_point(mounts_dir, index, &chosen);
+                in_place(|| dir::create_mount_point(mounts_dir, &path, self.images.root_access()))?;
+                nested.bind_mount(&path)
+            };
+            host.mounts.get_or_insert_default().push(mount);
         }
         Ok(())
     }
@@ -67,33 +79,52 @@ impl NestedVolumes {
     ///
     /// # Errors
     /// A transient error means that the task must wait. The message is meant for users.
-    pub async fn prepare(&self, container_id: &str) -> Result<(), VolumeError> {
+    pub async fn prepare(
+        &self,
+        assignments: &Assignments,
+        task: &TaskAssignment,
+        container_id: &str,
+        mounts_dir: &Path,
+    ) -> Result<(), VolumeError> {
         let container = match self.images.engine.inspect(container_id).await {
             Err(error) if error.status() == Some(404) => return Ok(()),
             inspected => inspected?,
         };
+        let slot = renames::slot_name(task);
         let mut mounts = nested_volumes::of_container(&container);
-        if mounts.is_empty() {
-            return Ok(());
-        }
-        let unadopted = self.adopt_all().await?;
-        let slot = container
-            .config
-            .and_then(|config| nested_volumes::slot_of(&config.labels?));
-        if let Some(old) = unadopted.iter().find(|old| Some(&old.slot) == slot.as_ref()) {
+        let unadopted = match mounts.is_empty() {
+            true => Vec::new(),
+            false => self.adopt_all().await?,
+        };
+        if let Some(old) = unadopted.iter().find(|old| old.slot == slot) {
             return Err(old.error());
         }
-        let image_id = container.image.unwrap_or_default();
         mounts.retain(|mount| mount.anonymous.is_none());
+        for mount in &mounts {
+            // The service that had the data may have stopped since the container was created.
+            let chosen =
+                in_place(|| renames::choose(assignments, &mount.nested, &mount.root, &slot, &unadopted))?;
+            if chosen != mount.slot {
+                return Err(VolumeError::permanent(format!(
+                    "the next task continues with the data of {chosen}, which needs other mounts"
+                )));
+            }
+        }
+        if !task.is_volume_shared {
+            empty_starts::check(&self.images, assignments, &container, &mounts, &slot).await?;
+        }
+        let image_id = container.image.unwrap_or_default();
         for mount in mounts {
             let shipped = self.images.empty_dir(&image_id, &mount.nested.target).await?;
             in_place(|| {
                 let path = mount.nested.slots_dir.join(&mount.slot);
                 let dir = Dir::open(&mount.root)?.create(&path, self.images.root_access())?;
-                match shipped {
-                    Some(access) if dir.is_empty()? => dir.set_access(access),
-                    _ => Ok(()),
+                if let Some(access) = shipped
+                    && dir.is_empty()?
+                {
+                    dir.set_access(access)?;
                 }
+                dir.mount_if_expected(&slot_paths::mount_point(mounts_dir, mount.index, &mount.slot))
             })?;
         }
         Ok(())

@@ -63,7 +63,10 @@ impl Engine {
     }
 
     /// Returns the databases on the container's writable mounts. The result is cached.
-    pub(super) async fn databases(
+    ///
+    /// # Errors
+    /// Fails if the Engine does not respond.
+    pub async fn databases(
         &self,
         container: &ContainerInspectResponse,
     ) -> Result<Vec<Database>, EngineError> {

@@ -13,11 +13,10 @@ use bollard::models::{
 };
 
 use super::create::label;
+use crate::core::slot_paths::{MOUNTS_SUFFIX, SLOTS_DIR};
 
-/// The directory with one entry for each slot.
-const SLOTS_DIR: &str = ".skep-slots";
 /// The minor API version that added `VolumeOptions.Subpath`.
-const SUBPATH_SINCE: usize = 45;
+pub const SUBPATH_SINCE: usize = 45;
 
 /// A `VOLUME` of an image below a named, writable volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +35,8 @@ pub struct NestedMount {
     pub nested: NestedVolume,
     /// The named volume's directory on the host.
     pub root: PathBuf,
+    /// The position in the result of [`find`].
+    pub index: usize,
     /// The slot whose directory the container mounts, or would mount if the volume were kept.
     pub slot: String,
     /// The directory of the anonymous volume, if the container was created with one. Adoption renames it.
@@ -71,16 +72,13 @@ impl NestedVolume {
         }
     }
 
-    /// Mounts the slot's directory. `root` is the named volume's directory. The slot's directory need not exist
-    /// before the start, so the Engine can still fill an empty named volume from the image.
-    pub fn mount(&self, host: &mut HostConfig, root: &Path, slot: &str, api_minor: usize) {
-        // A subpath is safer: the Engine lets no symbolic link lead it out of the volume.
-        if api_minor >= SUBPATH_SINCE {
-            host.mounts.get_or_insert_default().push(self.subpath_mount(slot));
-        } else {
-            let source = root.join(&self.slots_dir).join(slot);
-            let bind = format!("{}:{}", source.display(), self.target.display());
-            host.binds.get_or_insert_default().push(bind);
+    /// A mount of the slot's directory for an Engine without subpaths. `mount_point` comes from [`crate::core::slot_paths`].
+    pub fn bind_mount(&self, mount_point: &Path) -> Mount {
+        Mount {
+            typ: Some(MountType::BIND),
+            source: Some(mount_point.display().to_string()),
+            target: Some(self.target.display().to_string()),
+            ..Mount::default()
         }
     }
 }
@@ -99,7 +97,7 @@ pub fn slot_of(labels: &HashMap<String, String>) -> Option<String> {
 pub fn find(host: &HostConfig, image_volumes: &[String]) -> Vec<NestedVolume> {
     let mounts = host.mounts.iter().flatten();
     let mounts = mounts
-        .filter(|mount| !is_slot_dir(subpath(mount)))
+        .filter(|mount| !is_slot_mount(mount))
         .map(|mount| (path(&mount.target), Some(mount)));
     let binds = host.binds.iter().flatten().filter_map(|bind| {
         let mut parts = bind.split(':').map(Path::new);
@@ -139,16 +137,11 @@ pub fn of_container(container: &ContainerInspectResponse) -> Vec<NestedMount> {
         return Vec::new();
     };
     let mounts = container.mounts.as_deref().unwrap_or_default();
-    let describe = |nested: NestedVolume| {
+    let describe = |(index, nested): (usize, NestedVolume)| {
         let inner = mounts
             .iter()
             .find(|mount| path(&mount.destination) == nested.target)?;
-        let is_outer = |mount: &&MountPoint| {
-            mount.name.as_ref() == Some(&nested.volume)
-                && mount.driver.as_deref() == Some("local")
-                && !is_slot_dir(path(&mount.source))
-        };
-        let root = path(&mounts.iter().find(is_outer)?.source);
+        let root = volume_root(container, &nested.volume)?;
         let (slot, anonymous) = match inner.name.as_ref().filter(|name| **name != nested.volume) {
             Some(name) => (
                 own_slot.clone(),
@@ -159,22 +152,36 @@ pub fn of_container(container: &ContainerInspectResponse) -> Vec<NestedMount> {
         Some(NestedMount {
             nested,
             root: root.to_path_buf(),
+            index,
             slot,
             anonymous,
         })
     };
     let found = find(host, config.volumes.as_deref().unwrap_or_default());
-    found.into_iter().filter_map(describe).collect()
+    found.into_iter().enumerate().filter_map(describe).collect()
+}
+
+/// Returns the directory of a local volume that the container mounts.
+pub fn volume_root<'a>(container: &'a ContainerInspectResponse, volume: &str) -> Option<&'a Path> {
+    let is_outer = |mount: &&MountPoint| {
+        mount.name.as_deref() == Some(volume)
+            && mount.driver.as_deref() == Some("local")
+            && !is_slot_dir(path(&mount.source))
+    };
+    Some(path(&container.mounts.iter().flatten().find(is_outer)?.source))
 }
 
 /// Makes the source of each nested volume in `Mounts` the slot's directory, so that two containers on the same data
-/// have the same source. The Engine shows the volume's root for a subpath, and the old path of an adopted volume.
+/// have the same source. The Engine shows the volume's root for a subpath, the agent's mount point, or the old path
+/// of an adopted volume.
 ///
 /// An anonymous volume gets that source before its adoption too, because callers cache the result.
 pub(super) fn resolve_sources(container: &mut ContainerInspectResponse) {
     let requested = container.host_config.iter_mut().flat_map(|host| &mut host.mounts);
-    for mount in requested.flat_map(|mounts| mounts.extract_if(.., |mount| is_slot_dir(subpath(mount)))) {
-        if let Some(shown) = mount_at(&mut container.mounts, path(&mount.target)) {
+    for mount in requested.flat_map(|mounts| mounts.extract_if(.., |mount| is_slot_mount(mount))) {
+        if let Some(shown) = mount_at(&mut container.mounts, path(&mount.target))
+            && mount.typ == Some(MountType::VOLUME)
+        {
             shown.source = Some(path(&shown.source).join(subpath(&mount)).display().to_string());
         }
     }
@@ -223,6 +230,14 @@ fn is_named_and_writable(mount: &Mount) -> bool {
     mount.typ == Some(MountType::VOLUME) && is_named && is_local && mount.read_only != Some(true)
 }
 
+/// Whether Skep has added the mount. A service may also bind a slot's directory by its path in the volume.
+fn is_slot_mount(mount: &Mount) -> bool {
+    let source = path(&mount.source);
+    let is_below_mounts = |dir: &Path| dir.to_str().is_some_and(|dir| dir.ends_with(MOUNTS_SUFFIX));
+    is_slot_dir(subpath(mount))
+        || is_slot_dir(source) && source.ancestors().nth(4).is_some_and(is_below_mounts)
+}
+
 fn is_slot_dir(path: &Path) -> bool {
     path.parent().is_some_and(|parent| parent.ends_with(SLOTS_DIR))
 }
@@ -243,6 +258,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::core::slot_paths::mount_point;
 
     const ROOT: &str = "/docker/volumes/db/_data";
 
@@ -300,8 +316,9 @@ mod tests {
     #[test]
     fn every_kind_of_mount_resolves_to_the_slots_directory() {
         let dir = format!("{ROOT}/data/.skep-slots/db.2");
+        let mount_point = mount_point(Path::new("/run/skep-mounts/t1"), 0, "db.2");
         for (api_minor, mut inner) in [
-            (Some(41), json!({"Source": dir})),
+            (Some(41), json!({"Source": mount_point})),
             (Some(45), json!({"Name": "db", "Driver": "local", "Source": ROOT})),
             (
                 None,
@@ -310,7 +327,11 @@ mod tests {
         ] {
             let mut host: HostConfig = serde_json::from_value(json!({"Mounts": [named()]})).unwrap();
             if let Some(api_minor) = api_minor {
-                find(&host, &["/pg/data".into()])[0].mount(&mut host, Path::new(ROOT), "db.2", api_minor);
+                let nested = find(&host, &["/pg/data".into()]).remove(0);
+                host.mounts.get_or_insert_default().push(match api_minor {
+                    SUBPATH_SINCE => nested.subpath_mount("db.2"),
+                    _ => nested.bind_mount(&mount_point),
+                });
             }
             inner["Destination"] = json!("/pg/data");
             let outer = json!({"Name": "db", "Driver": "local", "Source": ROOT, "Destination": "/pg"});

@@ -1,13 +1,14 @@
 //! An open directory inside a volume. Containers can change the volume at any time, so no function here follows a
 //! symbolic link in it. Every function blocks.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::libc::{O_DIRECTORY, O_NOFOLLOW};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_common::{FileContext, FileError, if_found};
 
 /// The owner and the mode of a directory, with the host's ids.
@@ -88,6 +89,23 @@ impl Dir {
         self.sync()
     }
 
+    /// Mounts exactly this directory on `mount_point`, if [`create_mount_point`] has made that.
+    pub fn mount_if_expected(&self, mount_point: &Path) -> Result<(), FileError> {
+        if !mount_point.try_exists().on_file("check for", mount_point)? {
+            return Ok(());
+        }
+        // An earlier attempt to start may have left its mount.
+        while umount2(mount_point, MntFlags::MNT_DETACH).is_ok() {}
+        let mounted = mount(
+            Some(&self.entry(".")),
+            mount_point,
+            None::<&str>,
+            MsFlags::MS_BIND,
+            None::<&str>,
+        );
+        mounted.on_file("mount", &self.shown)
+    }
+
     pub fn sync(&self) -> Result<(), FileError> {
         self.file.sync_all().on_file("sync", &self.shown)
     }
@@ -125,6 +143,14 @@ impl Dir {
         };
         list().on_file("list", &self.shown)
     }
+}
+
+/// Creates a mount point below the task's directory `parent`, which only the containers' root user can enter.
+pub fn create_mount_point(parent: &Path, mount_point: &Path, root: Access) -> Result<(), FileError> {
+    let mut builder = DirBuilder::new();
+    let created = builder.recursive(true).mode(0o711).create(mount_point);
+    created.on_file("create", mount_point)?;
+    Dir::open(parent)?.set_access(Access { mode: 0o700, ..root })
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use skep_common::FileContext;
 use skep_docker::engine::nested_volumes::NestedVolume;
-use skep_model::Assignments;
+use skep_model::{Assignments, TaskAssignment};
 
 use super::adoption::Unadopted;
 use super::dir::Dir;
@@ -35,8 +35,7 @@ pub fn choose(
     {
         return follow_link(slots, slot);
     }
-    let tasks = assignments.tasks.values().filter(|task| !task.should_stop());
-    let live = Vec::from_iter(tasks.map(|task| format!("{}.{}", task.service.name, task.slot)));
+    let live = live_slots(assignments);
     let may_be_earlier = |old: &&Unadopted| old.volumes.contains(&nested.volume) && !live.contains(&old.slot);
     if let Some(old) = unadopted.iter().find(may_be_earlier) {
         return Err(old.error());
@@ -79,6 +78,17 @@ pub fn choose(
     }
 }
 
+/// Returns `SERVICE.SLOT`. The slot of a global service is 0.
+pub fn slot_name(task: &TaskAssignment) -> String {
+    format!("{}.{}", task.service.name, task.slot)
+}
+
+/// Returns the slots that are meant to run on this node.
+pub fn live_slots(assignments: &Assignments) -> Vec<String> {
+    let tasks = assignments.tasks.values().filter(|task| !task.should_stop());
+    tasks.map(|task| slot_name(task)).collect()
+}
+
 fn follow_link(slots: &Dir, slot: &str) -> Result<String, VolumeError> {
     let shown = slots.shown.join(slot);
     let target = match fs::read_link(slots.entry(slot)) {
@@ -91,35 +101,37 @@ fn follow_link(slots: &Dir, slot: &str) -> Result<String, VolumeError> {
     name.map(String::from).ok_or_else(invalid)
 }
 
-/// Returns the `unused` slots that `slot` may have been. They have its number. The exception is a pinned first slot:
-/// a service that was scaled down may have had any slot before it was deployed again.
+/// Returns the `unused` slots that `slot` may have been. They have its number. The exceptions are a pinned first slot
+/// and a global service: each is alone on its node, and may have had any slot before it was deployed again.
 fn earlier_slots<'a>(slot: &str, is_pinned: bool, unused: &'a [String]) -> Vec<&'a str> {
     let all = unused
         .iter()
         .map(String::as_str)
         .filter(|name| number(name).is_some());
     let same = Vec::from_iter(all.clone().filter(|name| number(name) == number(slot)));
-    match same.is_empty() && is_pinned && number(slot) == Some(1) {
+    let is_alone = number(slot) == Some(0) || is_pinned && number(slot) == Some(1);
+    match same.is_empty() && is_alone {
         true => all.collect(),
         false => same,
     }
 }
 
-fn number(slot: &str) -> Option<u64> {
+pub fn number(slot: &str) -> Option<u64> {
     slot.rsplit_once('.')?.1.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use skep_model::{Annotations, TaskAssignment, TaskState};
+    use skep_model::{Annotations, TaskState};
 
     use super::*;
 
     #[test]
-    fn only_a_pinned_first_slot_continues_another_number() {
+    fn only_a_slot_that_is_alone_continues_another_number() {
         let unused = ["db.2", "db.1.replaced-20270105-100000"].map(String::from);
         assert_eq!(earlier_slots("pg.2", false, &unused), ["db.2"]);
         assert_eq!(earlier_slots("db.1", true, &unused), ["db.2"]);
+        assert_eq!(earlier_slots("db.0", false, &unused), ["db.2"]);
         assert!(earlier_slots("db.1", false, &unused).is_empty());
         assert!(earlier_slots("db.3", true, &unused).is_empty());
     }

@@ -19,6 +19,10 @@ use super::replication::last_change;
 
 pub const TESTS: &[Test<()>] = &[
     slow("a_nested_volume_keeps_every_commit", |()| keeps_commits()),
+    slow("a_nested_volume_never_starts_empty", |()| {
+        let mut engines = [Engine::System, Engine::Newest].into_iter();
+        engines.try_for_each(|engine| never_starts_empty(engine).context(engine.name()))
+    }),
     slow("a_nested_volume_is_adopted", |()| is_adopted()),
     slow("a_nested_volume_works_with_userns_remap", |()| {
         with_remapped_users()
@@ -140,10 +144,26 @@ impl Database {
 
     fn create(&self, name: &'static str) -> Result<()> {
         self.service.set(name);
+        self.create_with(name, "postgres")
+    }
+
+    /// `rest` has further options, the image and its command.
+    fn create_with(&self, name: &str, rest: &str) -> Result<()> {
         let create = format!(
-            "service create -dq --no-resolve-image --restart-delay 1s --name {name} --mount {MOUNT} postgres"
+            "service create -dq --no-resolve-image --restart-delay 1s --name {name} --mount {MOUNT} {rest}"
         );
         self.manager().docker_ok(&words(&create)).map(drop)
+    }
+
+    fn wait_for_error(&self, service: &str, expected: &str) -> Result<()> {
+        let shown = wait::every(POLL_INTERVAL, expected, BACKUP_TIMEOUT / 2, || {
+            let tasks = self
+                .manager()
+                .docker_ok(&["service", "ps", "--no-trunc", service])?;
+            ensure!(tasks.contains(expected), "{tasks}");
+            Ok(Some(()))
+        });
+        shown.map(drop)
     }
 
     fn task(&self) -> Result<TaskContainer> {
@@ -307,6 +327,77 @@ fn keeps_commits() -> Result<()> {
         last_change(&all["replications"][0])
     })?;
     Ok(())
+}
+
+fn never_starts_empty(engine: Engine) -> Result<()> {
+    let db = Database::new(Cluster::builder("empty").engine(engine).build()?)?;
+    let node = db.manager();
+    db.create("db")?;
+    db.commit()?;
+
+    println!("    a link in the volume");
+    let id = db.task()?.id;
+    let swap = "cd /var/lib/docker/volumes/pg/_data/data/.skep-slots; mv db.1 away; ln -s /etc db.1";
+    sh(node, swap)?;
+    let copied = node.engine(&["cp", &format!("{id}:/var/lib/postgresql/data/passwd"), "-"])?;
+    ensure!(!copied.success(), "the container's mount leads to the host");
+    sh(
+        node,
+        "cd /var/lib/docker/volumes/pg/_data/data/.skep-slots; rm db.1; mv away db.1",
+    )?;
+    node.engine(&["cp", &format!("{id}:/var/lib/postgresql/data/PG_VERSION"), "-"])?
+        .ok()?;
+
+    println!("    services that only look like a renamed one");
+    let others = [
+        ("sidecar", "--init postgres sleep 999"),
+        ("beside", "--env PGDATA=/var/lib/postgresql/data/beside postgres"),
+        (
+            "shared",
+            "--label skep.volume.shared=true --env ROLE=shared postgres",
+        ),
+    ];
+    for (name, rest) in others {
+        db.create_with(name, rest)?;
+        new_tasks(&db.cluster, name, 1, &[])?;
+    }
+    swarm::remove(&db.cluster, &others.map(|(name, _)| name))?;
+    sh(
+        node,
+        "cd /var/lib/docker/volumes/pg/_data/data/.skep-slots; rm -r beside.1 shared.1",
+    )?;
+
+    db.replace("a rename without --prune", |_| {
+        db.create_with("renamed", "--env ROLE=other postgres")?;
+        db.wait_for_error("renamed", "waiting for the service of db.1")?;
+        db.service.set("renamed");
+        swarm::remove(&db.cluster, &["db"])
+    })?;
+    db.replace("a global service", |_| {
+        swarm::remove(&db.cluster, &["renamed"])?;
+        db.create_with("renamed", "--mode global postgres")
+    })?;
+
+    // Like `postgres:18`, this image has its `VOLUME` at the mount's target.
+    let changes = [
+        "VOLUME /var/lib/postgresql",
+        "USER nobody",
+        "ENV PGDATA=/var/lib/postgresql/18/docker TZ=GMT",
+        r#"CMD ["/start.sh"]"#,
+    ];
+    let script = format!("echo '{START}' >/start.sh; chmod 755 /start.sh");
+    build_image(node, "postgres:18", "databases", &script, &changes)?;
+    db.replace("an image with another VOLUME", |_| {
+        node.docker_ok(&words(
+            "service update -dq --no-resolve-image --image postgres:18 renamed",
+        ))?;
+        db.wait_for_error("renamed", "PostgreSQL would start empty")?;
+        node.docker_ok(&words("service rollback -dq renamed"))
+    })?;
+
+    swarm::remove(&db.cluster, &["renamed"])?;
+    let unmounted = || sh(node, "! grep skep-slots /proc/self/mountinfo").map(Some);
+    wait::until("the end of all mounts", BACKUP_TIMEOUT, unmounted).map(drop)
 }
 
 fn is_adopted() -> Result<()> {

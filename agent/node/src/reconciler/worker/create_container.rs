@@ -58,7 +58,7 @@ impl Worker {
         if may_have_nested_volumes(&task) {
             let assignments = self.channels.desired.borrow().assignments.clone();
             self.nested
-                .add_mounts(&assignments, &mut creation)
+                .add_mounts(&assignments, &mut creation, &self.files.mounts_directory(task_id))
                 .await
                 .map_err(wait_or_reject)?;
         }

@@ -45,13 +45,19 @@ impl Worker {
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
-        let may_be_nested = self
-            .channels
-            .desired
-            .borrow()
-            .task(task_id)
-            .is_some_and(may_have_nested_volumes);
-        if may_be_nested && let Err(error) = self.nested.prepare(&container_id).await {
+        let assignments = self.channels.desired.borrow().assignments.clone();
+        let Some(task) = assignments.tasks.get(task_id) else {
+            return Outcome::Retry {
+                reason: "the task is gone".into(),
+            };
+        };
+        let mounts_dir = self.files.mounts_directory(task_id);
+        if may_have_nested_volumes(task)
+            && let Err(error) = self
+                .nested
+                .prepare(&assignments, task, &container_id, &mounts_dir)
+                .await
+        {
             return wait_or_reject(error);
         }
         let permit = self.limiter.acquire_for_start().await;
