@@ -163,7 +163,7 @@ impl<'a> Update<'a> {
         let slot_of = |task: &'a Task| tasks_at(slots, slot_key_of(task));
         let mut skipped = BTreeSet::new();
         for &task in &self.waiting {
-            if unplaced::had_no_node(round, slot_of(task), task) {
+            if unplaced::had_no_node(round, service, slot_of(task), task) {
                 self.displaced.insert(&task.id);
                 if unplaced::fits_nowhere(round, task) {
                     skipped.insert(&task.id);

@@ -4,6 +4,7 @@
 
 use skep_model::*;
 
+use super::failure_action::is_rollback;
 use crate::plan::restart;
 use crate::plan::round::Round;
 use crate::scheduler::filter::TaskFilters;
@@ -14,13 +15,16 @@ use crate::volume_data::local_volumes::is_live;
 
 /// Whether the slot was without a node when it got `task`: its previous task was pending too, or was lost with
 /// its node. False while an older task may still run.
-pub fn had_no_node(round: &Round, slot: &[&Task], task: &Task) -> bool {
+///
+/// In a rollback, every vacated slot counts. A pending slot may have taken the room of a task that crashed in the
+/// failed update, so that another slot is pending now.
+pub fn had_no_node(round: &Round, service: &Service, slot: &[&Task], task: &Task) -> bool {
     let mut older = slot.iter().rev().skip_while(|t| t.id != task.id).skip(1);
     let may_run = |old: &&Task| is_live(old) && round.state.may_run(&old.node_id);
     !older.clone().any(may_run)
         && older
             .next()
-            .is_some_and(|old| !is_assigned(old) || restart::is_lost(round.node(old)))
+            .is_some_and(|old| is_rollback(service) || !is_assigned(old) || restart::is_lost(round.node(old)))
 }
 
 /// Whether the task is pending, and no node can take it now. The task's error does not tell, because the

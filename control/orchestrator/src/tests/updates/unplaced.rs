@@ -180,6 +180,28 @@ proptest! {
     }
 
     #[test]
+    fn pending_slots_do_not_hold_up_a_rollback(case in shortage()) {
+        let mut world = case.world();
+        // The rival would take the room of a crashed task for good.
+        deploy(&mut world, "rival", "replicas=0");
+        deploy(&mut world, "web", "env=A=1 on-failure=rollback");
+        while update_state(&world) != UpdateState::RollbackStarted {
+            world.settle();
+            let tasks = world.state.tasks.values().filter(|t| should_run(t) && t.status.state == TaskState::Running);
+            let new = Vec::from_iter(tasks.filter(|t| t.spec.container.env == ["A=1"]).map(|t| slot_name(t)));
+            prop_assert!(!new.is_empty());
+            world.now += SECOND;
+            for slot in new {
+                world.report(&slot, TaskState::Failed);
+            }
+            world.plan();
+        }
+        finish(&mut world);
+        prop_assert_eq!(update_state(&world), UpdateState::RollbackCompleted);
+        prop_assert_eq!(running(&world, Some("A=1")), 0);
+    }
+
+    #[test]
     fn specs_that_fit_nowhere_stop_one_batch_in_all(
         case in shortage(),
         misfit in select(vec!["memory=5", "constraint=node.id==none"]),
