@@ -15,7 +15,7 @@ use super::shell_script::{self, Command, UNKNOWN, assignment};
 
 const SHELLS: [&str; 5] = ["sh", "ash", "bash", "dash", "zsh"];
 /// Programs that run the command which follows their options. Entrypoints build their command with `set --`.
-const LAUNCHERS: [&str; 17] = [
+const LAUNCHERS: [&str; 18] = [
     "busybox",
     "catatonit",
     "chpst",
@@ -33,11 +33,12 @@ const LAUNCHERS: [&str; 17] = [
     "setsid",
     "sudo",
     "tini",
+    "xargs",
 ];
 /// Launchers whose first operand is a user.
 const USER_LAUNCHERS: [&str; 3] = ["gosu", "s6-setuidgid", "su-exec"];
 /// The options of launchers that take the next word as their value.
-const OPTIONS_WITH_VALUE: [&str; 7] = ["-c", "-n", "-u", "--groups", "--regid", "--reuid", "--user"];
+const OPTIONS_WITH_VALUE: [&str; 8] = ["-I", "-c", "-n", "-u", "--groups", "--regid", "--reuid", "--user"];
 /// The limit on nested scripts, launchers and included files. A script may call itself.
 const MAX_DEPTH: usize = 12;
 /// The bytes that all scripts of a container may expand to. MariaDB's entrypoint needs about a tenth.
@@ -130,6 +131,11 @@ impl<'a> Search<'a> {
             let text = words.join(if name == "echo" { " " } else { "\n" });
             let file = self.written.entry(self.absolute(path)).or_default();
             file.extend([&text, "\n", &call.input]);
+        } else if let ([.., from, to], "cp") = (&call.words[..], name) {
+            let include = format!("include {}\n", self.absolute(from).display());
+            self.written.insert(self.absolute(to), include);
+        } else if name == "eval" {
+            self.run_script(&call.words.join(" "), &[], call, depth)?;
         } else if SHELLS.contains(&name) || name == "su" {
             self.run_shell(call, depth)?;
         } else if let Some(start) = servers::Start::new(program, name, call) {

@@ -220,8 +220,13 @@ impl<'a> Parser<'a> {
     }
 
     fn push_output(&mut self, command: &str) {
-        let hostname = self.variables.get("HOSTNAME").filter(|_| command == "hostname");
-        self.push(&hostname.map_or_else(|| UNKNOWN.to_string(), str::to_string));
+        let output = match Vec::from_iter(command.split_whitespace())[..] {
+            ["hostname"] => self.variables.get("HOSTNAME").map(str::to_string),
+            // The program may be missing, so only its name is known.
+            ["which", program] | ["command", "-v", program] => Some(format!("{UNKNOWN}/{program}")),
+            _ => None,
+        };
+        self.push(&output.unwrap_or_else(|| UNKNOWN.to_string()));
     }
 
     fn push_words(&mut self, words: &[impl AsRef<str>]) {

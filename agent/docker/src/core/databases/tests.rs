@@ -159,6 +159,21 @@ fn recognizes_redis_and_valkey() {
                 "Redis /data dump.rdb",
             ),
             ("/start", "Redis /data dump.rdb"),
+            (
+                "sh -c 'cp /etc/redis.conf /tmp/conf; echo requirepass a >>/tmp/conf; redis-server /tmp/conf'",
+                &format!("Redis /data/main {aof}"),
+            ),
+            ("sh -c 'cp /etc/cache.conf /tmp/conf; redis-server /tmp/conf'", ""),
+            (
+                r#"sh -c 'RUN="redis-server --dir /a"; eval exec $RUN'"#,
+                "Redis /a dump.rdb",
+            ),
+            ("sh -c 'exec $(which redis-server) --dir /a'", "Redis /a dump.rdb"),
+            ("sh -c 'echo $(command -v redis-server)'", ""),
+            (
+                "sh -c 'cat /a | xargs -0 redis-server --requirepass'",
+                "Redis /data dump.rdb",
+            ),
             ("/roles.sh redis", "Redis /data dump.rdb"),
             ("redis-server /etc/main.conf", &format!("Redis /data/main {aof}")),
             (
