@@ -83,7 +83,7 @@ async fn is_left_to_node(spec: &ServiceSpec, swarm: &Swarm, path: &str) -> bool 
     match swarm.service(&spec.name) {
         Some(deployed) if kept_volumes::is_nested(&deployed.spec, path) => true,
         Some(deployed) if kept_volumes::is_mounted(&deployed.spec, path) => false,
-        _ if !kept_volumes::may_nest(spec, path) => false,
+        _ if !kept_volumes::may_nest(spec, swarm, path) => false,
         _ => images::is_empty_volume(&spec.task.container.image, path)
             .await
             .unwrap_or_else(|error| {

@@ -10,6 +10,8 @@ use skep_orchestrator::placement_labels::AFFINITY_LABEL;
 use skep_orchestrator::state::{is_job, mode_of};
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 
+use super::swarm_state::Swarm;
+
 pub const SERVICE_ID: &str = "{{.Service.ID}}";
 pub const SLOT: &str = "{{.Task.Slot}}";
 /// The max length of the part of a volume's name that comes from its path.
@@ -60,13 +62,14 @@ pub fn is_nested(deployed: &ServiceSpec, path: &str) -> bool {
 }
 
 /// Whether a node would keep an empty volume of the image at `path`, and the service would stay with that data. An
-/// external volume may have another driver, and has no label of the stack.
-pub fn may_nest(spec: &ServiceSpec, path: &str) -> bool {
+/// external volume has no label of the stack, and may have another driver.
+pub fn may_nest(spec: &ServiceSpec, swarm: &Swarm, path: &str) -> bool {
     let mounts = spec.task.container.mounts.iter();
     let above = mounts.filter(|mount| is_within(path, mount.target.trim_end_matches('/')));
     let is_own = |mount: &Mount| {
         let is_named = mount.is_local_volume() && !mount.source.contains("{{");
-        is_named && !mount.read_only && mount.volume.labels.contains_key(STACK_LABEL)
+        let is_local = mount.volume.labels.contains_key(STACK_LABEL) || swarm.has_local_volume(&mount.source);
+        is_named && is_local && !mount.read_only
     };
     let has_several = matches!(&spec.mode, Some(ServiceMode::Replicated(mode)) if mode.replicas > Some(1));
     above.max_by_key(|mount| mount.target.len()).is_some_and(is_own)

@@ -70,9 +70,12 @@ impl Swarm {
 
     /// Whether a service mounts the volume, or a node or a backup is known to have it.
     pub fn knows_volume(&self, name: &str) -> bool {
-        self.is_mounted(name)
-            || self.records.iter().any(|record| record.name == name)
-            || self.volumes.known_names.contains(name)
+        self.is_mounted(name) || self.has_local_volume(name) || self.volumes.known_names.contains(name)
+    }
+
+    /// Whether a node has a volume of this name with the `local` driver, and without options.
+    pub fn has_local_volume(&self, name: &str) -> bool {
+        self.records.iter().any(|record| record.name == name)
             || self.volumes.volumes.iter().any(|volume| volume.name == name)
     }
 

@@ -1,7 +1,8 @@
 //! Tests kept volumes, missing paths, and the files that are sent to a remote swarm.
 
 use serde_json::{Value, json};
-use skep_model::{MountKind, ServiceSpec};
+use skep_model::api::stack::UnrecordedVolume;
+use skep_model::{Labels, MountKind, ServiceSpec};
 
 use super::placement::{mounting, on};
 use super::{constraints, deployed, errors, run, spec, swarm};
@@ -59,7 +60,7 @@ fn a_deployed_service_keeps_its_nested_volume() {
 
 #[test]
 fn a_volume_is_nested_only_where_its_node_keeps_it() {
-    let may_nest = |web: Value| kept_volumes::may_nest(&spec(web), "/pg/data");
+    let may_nest = |web: Value| kept_volumes::may_nest(&spec(web), &swarm(), "/pg/data");
     let volume = |name: &str| json!({"type": "volume", "source": name, "target": "/pg"});
     assert!(may_nest(json!({"volumes": [volume("data")]})));
     assert!(!may_nest(
@@ -73,6 +74,18 @@ fn a_volume_is_nested_only_where_its_node_keeps_it() {
         json!({"volumes": [volume("data"), {"type": "volume", "target": "/pg/data"}]})
     ));
     assert!(!may_nest(json!({})));
+
+    let mut external = spec(json!({"volumes": [volume("data")]}));
+    external.task.container.mounts[0].volume.labels.clear();
+    let mut swarm = swarm();
+    assert!(!kept_volumes::may_nest(&external, &swarm, "/pg/data"));
+    swarm.volumes.volumes.push(UnrecordedVolume {
+        name: "shop_data".into(),
+        node: "node1".into(),
+        labels: Labels::new(),
+        is_in_use: false,
+    });
+    assert!(kept_volumes::may_nest(&external, &swarm, "/pg/data"));
 }
 
 #[test]
