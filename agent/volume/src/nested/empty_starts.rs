@@ -16,7 +16,7 @@ use skep_model::database::{Database, Server};
 
 use super::dir::Dir;
 use super::images::Images;
-use super::renames::{live_slots, number};
+use super::renames::{follow_link, live_slots, number};
 use crate::error::VolumeError;
 
 /// The search for slots ends after this many directories, nearest to the volume's root first.
@@ -45,18 +45,31 @@ pub async fn check(
                  For two databases, give each its own volume"
             )));
         }
-        let Some(root) = nested_volumes::volume_root(container, source) else {
-            continue;
-        };
-        let own = mounts.iter().filter(|mount| mount.root == root);
-        let mounted = Vec::from_iter(own.map(|mount| mount.nested.slots_dir.as_path()));
-        let is_free = |name: &str| name == slot || !live.iter().any(|live| live == name);
-        if let Some(dir) = in_place(|| find_hidden(root, *server, &mounted, is_free))? {
-            return Err(VolumeError::permanent(format!(
-                "{server} would start empty, because the image or the mounts no longer lead to its data in {}. \
-                 Go back to the earlier ones, and dump the data. To start empty, add .old to that directory's name",
-                dir.display()
-            )));
+        for volume in container
+            .mounts
+            .iter()
+            .flatten()
+            .filter_map(|mount| mount.name.as_ref())
+        {
+            let Some(root) = nested_volumes::volume_root(container, volume) else {
+                continue;
+            };
+            let own = mounts.iter().find(|mount| {
+                mount.root == root
+                    && database
+                        .directory
+                        .contains(&*mount.nested.slots_dir.to_string_lossy())
+            });
+            let used = own.map(|mount| mount.nested.slots_dir.as_path());
+            // In the database's own volume, the data may be that of the service's earlier name.
+            let is_free = |name: &str| volume == source && !live.iter().any(|live| live == name);
+            if let Some(dir) = in_place(|| find_hidden(root, *server, slot, used, is_free))? {
+                return Err(VolumeError::permanent(format!(
+                    "{server} would start empty, because the image or the mounts no longer lead to its data in {}. \
+                     Go back to the earlier ones, and dump the data. To start empty, add .old to that directory's name",
+                    dir.display()
+                )));
+            }
         }
     }
     Ok(())
@@ -147,13 +160,15 @@ fn has_files(dir: &Path) -> Result<bool, FileError> {
     Ok(false)
 }
 
-/// Returns the directory of a free slot that has the server's files, and is in none of the `mounted` parents. Blocks.
+/// Returns a directory with the server's files that belongs to `slot`, or to a free slot. `used` is the parent of the
+/// directory that the server would start on. Blocks.
 fn find_hidden(
     root: &Path,
     server: Server,
-    mounted: &[&Path],
+    slot: &str,
+    used: Option<&Path>,
     is_free: impl Fn(&str) -> bool,
-) -> Result<Option<PathBuf>, FileError> {
+) -> Result<Option<PathBuf>, VolumeError> {
     let root = Dir::open(root)?;
     let mut queue = VecDeque::from([PathBuf::new()]);
     for _ in 0..MAX_DIRS {
@@ -161,10 +176,15 @@ fn find_hidden(
         let Some(dir) = root.find(&path)? else { continue };
         if !path.ends_with(SLOTS_DIR) {
             queue.extend(dir.subdirs()?.iter().map(|name| path.join(name)));
-        } else if !mounted.contains(&path.as_path()) {
+        } else if used != Some(&path) {
+            let own = if dir.has(slot)? {
+                follow_link(&dir, slot)?
+            } else {
+                slot.to_string()
+            };
             for name in dir.subdirs()? {
                 if number(&name).is_some()
-                    && is_free(&name)
+                    && (name == own || is_free(&name))
                     && let Some(slot) = dir.find(name.as_ref())?
                     && holds(&slot, server)?
                 {
@@ -209,8 +229,8 @@ mod tests {
             let path = root.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "").unwrap();
-            let mounted = [Path::new("mounted/.skep-slots")];
-            let found = find_hidden(root.path(), server, &mounted, |name| name != "live.1");
+            let used = Some(Path::new("mounted/.skep-slots"));
+            let found = find_hidden(root.path(), server, "db.1", used, |name| !name.ends_with(".1"));
             found.unwrap().is_some()
         };
         assert!(hidden("data/.skep-slots/db.1/PG_VERSION", Server::PostgreSql));

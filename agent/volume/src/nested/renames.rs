@@ -54,7 +54,15 @@ pub fn choose(
     }
     let volume = assignments.volumes.get(&nested.volume);
     let is_pinned = volume.is_some_and(|volume| volume.users.iter().any(|user| user == slot));
-    match earlier_slots(slot, is_pinned, &unused)[..] {
+    let mut tasks = assignments.tasks.values().filter(|task| slot_name(task) == slot);
+    let is_one_per_node = tasks.any(|task| {
+        task.spec
+            .placement
+            .as_ref()
+            .is_some_and(|one| one.max_replicas == 1)
+    });
+    let is_alone = is_one_per_node || number(slot) == Some(0) || is_pinned && number(slot) == Some(1);
+    match earlier_slots(slot, is_alone, &unused)[..] {
         [] => Ok(slot.to_string()),
         [earlier] => {
             tracing::info!(
@@ -89,7 +97,8 @@ pub fn live_slots(assignments: &Assignments) -> Vec<String> {
     tasks.map(|task| slot_name(task)).collect()
 }
 
-fn follow_link(slots: &Dir, slot: &str) -> Result<String, VolumeError> {
+/// Returns the slot that an existing entry stands for.
+pub fn follow_link(slots: &Dir, slot: &str) -> Result<String, VolumeError> {
     let shown = slots.shown.join(slot);
     let target = match fs::read_link(slots.entry(slot)) {
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Ok(slot.to_string()),
@@ -101,15 +110,14 @@ fn follow_link(slots: &Dir, slot: &str) -> Result<String, VolumeError> {
     name.map(String::from).ok_or_else(invalid)
 }
 
-/// Returns the `unused` slots that `slot` may have been. They have its number. The exceptions are a pinned first slot
-/// and a global service: each is alone on its node, and may have had any slot before it was deployed again.
-fn earlier_slots<'a>(slot: &str, is_pinned: bool, unused: &'a [String]) -> Vec<&'a str> {
+/// Returns the `unused` slots that `slot` may have been. They have its number, unless the slot is its service's only one
+/// on the node. That may have had any number before the service was deployed again.
+fn earlier_slots<'a>(slot: &str, is_alone: bool, unused: &'a [String]) -> Vec<&'a str> {
     let all = unused
         .iter()
         .map(String::as_str)
         .filter(|name| number(name).is_some());
     let same = Vec::from_iter(all.clone().filter(|name| number(name) == number(slot)));
-    let is_alone = number(slot) == Some(0) || is_pinned && number(slot) == Some(1);
     match same.is_empty() && is_alone {
         true => all.collect(),
         false => same,
@@ -122,7 +130,7 @@ pub fn number(slot: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::{Annotations, TaskState};
+    use skep_model::{Annotations, Placement, TaskSpec, TaskState};
 
     use super::*;
 
@@ -131,9 +139,44 @@ mod tests {
         let unused = ["db.2", "db.1.replaced-20270105-100000"].map(String::from);
         assert_eq!(earlier_slots("pg.2", false, &unused), ["db.2"]);
         assert_eq!(earlier_slots("db.1", true, &unused), ["db.2"]);
-        assert_eq!(earlier_slots("db.0", false, &unused), ["db.2"]);
         assert!(earlier_slots("db.1", false, &unused).is_empty());
-        assert!(earlier_slots("db.3", true, &unused).is_empty());
+    }
+
+    #[test]
+    fn a_replica_with_a_node_of_its_own_continues_the_nodes_data() {
+        let chosen = |slot: u64, max_replicas| {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(root.path().join("slots/db.3/base")).unwrap();
+            let nested = NestedVolume {
+                target: "/pg/data".into(),
+                volume: "db".into(),
+                slots_dir: "slots".into(),
+            };
+            let spec = TaskSpec {
+                placement: Some(Placement {
+                    max_replicas,
+                    ..Placement::default()
+                }),
+                ..TaskSpec::default()
+            };
+            let service = Annotations {
+                name: "db".into(),
+                ..Annotations::default()
+            };
+            let mut assignments = Assignments::default();
+            assignments.put(TaskAssignment {
+                service: service.into(),
+                spec: spec.into(),
+                slot,
+                desired_state: TaskState::Running.into(),
+                ..TaskAssignment::default()
+            });
+            choose(&assignments, &nested, root.path(), &format!("db.{slot}"), &[]).unwrap()
+        };
+        assert_eq!(
+            [chosen(2, 1), chosen(0, 0), chosen(2, 0), chosen(2, 2)],
+            ["db.3", "db.3", "db.2", "db.2"]
+        );
     }
 
     #[test]

@@ -395,6 +395,24 @@ fn never_starts_empty(engine: Engine) -> Result<()> {
         node.docker_ok(&words("service rollback -dq renamed"))
     })?;
 
+    for change in [
+        "--mount-add src=other,dst=/var/lib/postgresql/data",
+        "--env-add PGDATA=/var/lib/postgresql/other",
+    ] {
+        db.replace(change, |_| {
+            node.docker_ok(&words(&format!(
+                "service update -dq --no-resolve-image {change} renamed"
+            )))?;
+            wait::until("the rejection", BACKUP_TIMEOUT / 2, || {
+                let state =
+                    node.docker_ok(&words("service inspect --format {{.UpdateStatus.State}} renamed"))?;
+                Ok((state.trim() == "paused").then_some(()))
+            })?;
+            ensure!(running(&db.cluster, "renamed")?.is_empty());
+            node.docker_ok(&words("service rollback -dq renamed"))
+        })?;
+    }
+
     swarm::remove(&db.cluster, &["renamed"])?;
     let unmounted = || sh(node, "! grep skep-slots /proc/self/mountinfo").map(Some);
     wait::until("the end of all mounts", BACKUP_TIMEOUT, unmounted).map(drop)
