@@ -6,7 +6,8 @@
 //! therefore cannot block other clients, and a flood evicts its own connections first.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::time::Duration;
 
 use super::client_address::Source;
@@ -33,16 +34,22 @@ pub struct Table<T> {
     limits: Limits,
     last_id: u64,
     entries: BTreeMap<u64, Entry<T>>,
-    clients: Counts,
-    networks: Counts,
+    /// The entries in the order of eviction. Without this index, each packet of a flood would search the table.
+    clients: BTreeMap<Source, Group<Age>>,
+    networks: BTreeMap<Source, Group<Rank<Age>>>,
+    ranking: BTreeSet<Rank<Rank<Age>>>,
 }
+
+/// An entry's `since` and its id.
+type Age = (Duration, u64);
+/// Sorts the groups with the most entries first, and equal ones by their first candidate.
+type Rank<K> = (Reverse<usize>, K);
 
 #[derive(Debug)]
 struct Entry<T> {
     source: Source,
     /// When the entry was inserted or last renewed.
     since: Duration,
-    is_pinned: bool,
     handle: T,
 }
 
@@ -52,8 +59,9 @@ impl<T> Table<T> {
             limits,
             last_id: 0,
             entries: BTreeMap::new(),
-            clients: Counts::default(),
-            networks: Counts::default(),
+            clients: BTreeMap::new(),
+            networks: BTreeMap::new(),
+            ranking: BTreeSet::new(),
         }
     }
 
@@ -69,12 +77,14 @@ impl<T> Table<T> {
         let entry = Entry {
             source,
             since: now,
-            is_pinned: false,
             handle,
         };
         self.entries.insert(self.last_id, entry);
-        self.clients.add(source);
-        self.networks.add(source.network());
+        let age = (now, self.last_id);
+        self.update_client(source, |client| {
+            client.entries += 1;
+            client.candidates.insert(age);
+        });
         let victim = self.choose_victim(source, now);
         (self.last_id, victim.and_then(|id| self.remove(id)))
     }
@@ -82,60 +92,91 @@ impl<T> Table<T> {
     /// Returns the entry to evict, if a limit is exceeded. `newcomer` is the client whose entry was just
     /// inserted.
     fn choose_victim(&self, newcomer: Source, now: Duration) -> Option<u64> {
-        let is_over_share = self.clients.get(newcomer) > self.limits.max_per_client;
-        if !is_over_share && self.entries.len() <= self.limits.max_total {
+        let client = self.clients.get(&newcomer)?;
+        let (since, id) = if client.entries > self.limits.max_per_client {
+            *client.candidates.first()?
+        } else if self.entries.len() > self.limits.max_total {
+            let (_, (_, age)) = self.ranking.first()?;
+            *age
+        } else {
             return None;
-        }
-        let load = |source: Source| (self.networks.get(source.network()), self.clients.get(source));
-        let entries = self.entries.iter();
-        let (id, entry) = entries
-            .filter(|(_, entry)| !entry.is_pinned && (!is_over_share || entry.source == newcomer))
-            .min_by_key(|(id, entry)| (Reverse(load(entry.source)), entry.since, **id))?;
-        let is_old = now.saturating_sub(entry.since) >= self.limits.grace;
-        let may_evict = is_old || load(entry.source) > load(newcomer);
-        Some(if may_evict { *id } else { self.last_id })
+        };
+        let load = |source: Source| {
+            Some((
+                self.networks.get(&source.network())?.entries,
+                self.clients.get(&source)?.entries,
+            ))
+        };
+        let is_old = now.saturating_sub(since) >= self.limits.grace;
+        let may_evict = is_old || load(self.entries.get(&id)?.source) > load(newcomer);
+        Some(if may_evict { id } else { self.last_id })
     }
 
     /// Marks the entry as just used, which resets its age.
     pub fn renew(&mut self, id: u64, now: Duration) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.since = now;
+            let (source, since) = (entry.source, mem::replace(&mut entry.since, now));
+            self.update_client(source, |client| {
+                if client.candidates.remove(&(since, id)) {
+                    client.candidates.insert((now, id));
+                }
+            });
         }
     }
 
     /// Exempts the entry from eviction.
     pub fn pin(&mut self, id: u64) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            entry.is_pinned = true;
+        if let Some(&Entry { source, since, .. }) = self.entries.get(&id) {
+            self.update_client(source, |client| {
+                client.candidates.remove(&(since, id));
+            });
         }
     }
 
     /// Removes the entry. Returns `None` if it was already evicted.
     pub fn remove(&mut self, id: u64) -> Option<T> {
         let entry = self.entries.remove(&id)?;
-        self.clients.remove(entry.source);
-        self.networks.remove(entry.source.network());
+        self.update_client(entry.source, |client| {
+            client.entries -= 1;
+            client.candidates.remove(&(entry.since, id));
+        });
         Some(entry.handle)
+    }
+
+    /// Changes a client's group, and ranks the client and its network again.
+    fn update_client(&mut self, source: Source, change: impl FnOnce(&mut Group<Age>)) {
+        let client = self.clients.entry(source).or_default();
+        let network = self.networks.entry(source.network()).or_default();
+        if let Some(rank) = network.rank() {
+            self.ranking.remove(&rank);
+        }
+        if let Some(rank) = client.rank() {
+            network.candidates.remove(&rank);
+        }
+        network.entries -= client.entries;
+        change(client);
+        network.entries += client.entries;
+        network.candidates.extend(client.rank());
+        self.ranking.extend(network.rank());
+        if client.entries == 0 {
+            self.clients.remove(&source);
+        }
+        if network.entries == 0 {
+            self.networks.remove(&source.network());
+        }
     }
 }
 
-/// The number of entries per client or network. Zero counts are removed.
+/// A client or a network.
 #[derive(Debug, Default)]
-struct Counts(BTreeMap<Source, usize>);
+struct Group<K> {
+    entries: usize,
+    /// A client's entries that are not pinned, or a network's clients that have such entries.
+    candidates: BTreeSet<K>,
+}
 
-impl Counts {
-    fn get(&self, source: Source) -> usize {
-        self.0.get(&source).copied().unwrap_or(0)
-    }
-
-    fn add(&mut self, source: Source) {
-        *self.0.entry(source).or_default() += 1;
-    }
-
-    fn remove(&mut self, source: Source) {
-        match self.get(source) {
-            0 | 1 => self.0.remove(&source),
-            count => self.0.insert(source, count - 1),
-        };
+impl<K: Copy + Ord> Group<K> {
+    fn rank(&self) -> Option<Rank<K>> {
+        Some((Reverse(self.entries), *self.candidates.first()?))
     }
 }

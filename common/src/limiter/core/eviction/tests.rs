@@ -94,12 +94,13 @@ proptest! {
             match act {
                 0 => table.remove(number).unwrap_or_default(),
                 1 => table.pin(number),
+                2 => table.renew(number / 2, SECOND * time),
                 _ => {}
             }
         }
         for number in 0..=table.last_id {
             table.remove(number);
         }
-        prop_assert!(table.clients.0.is_empty() && table.networks.0.is_empty());
+        prop_assert!(table.clients.is_empty() && table.networks.is_empty() && table.ranking.is_empty());
     }
 }
