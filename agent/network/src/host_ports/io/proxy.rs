@@ -26,16 +26,13 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The limits on proxied TCP connections, for all ports together. UDP has separate limits, because spoofed
-/// datagrams must not evict TCP connections.
-const TCP_CONNECTION_LIMITS: Limits = Limits {
-    max_total: 16_384,
-    max_per_client: 4096,
-    grace: Duration::ZERO,
-};
-const UDP_FLOW_LIMITS: Limits = Limits {
-    max_total: 1024,
-    max_per_client: 256,
+/// The max number of proxied TCP connections, for all ports together. Each takes one of the host's 28,232
+/// ephemeral ports. UDP flows are counted separately, because spoofed datagrams must not evict connections.
+const MAX_FLOWS: usize = 16_384;
+/// One client may use all the room, because it may be a load balancer or a resolver.
+const LIMITS: Limits = Limits {
+    max_total: MAX_FLOWS,
+    max_per_client: MAX_FLOWS,
     grace: Duration::ZERO,
 };
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -113,8 +110,8 @@ impl Proxy {
     pub fn new(aliases: watch::Receiver<Aliases>) -> Self {
         Self {
             aliases,
-            connections: FairLimiter::new(TCP_CONNECTION_LIMITS),
-            flows: FairLimiter::new(UDP_FLOW_LIMITS),
+            connections: FairLimiter::new(LIMITS),
+            flows: FairLimiter::new(LIMITS),
         }
     }
 
@@ -294,7 +291,9 @@ async fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
     use socket2::{Domain, Type};
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -306,6 +305,36 @@ mod tests {
         check_udp_replies(dual_stack, Ipv6Addr::UNSPECIFIED.into()).await;
         let v4 = Socket::new(Domain::IPV4, Type::DGRAM.nonblocking(), None).unwrap();
         check_udp_replies(v4, Ipv4Addr::UNSPECIFIED.into()).await;
+    }
+
+    #[tokio::test]
+    async fn one_client_keeps_its_udp_flows_while_there_is_room() {
+        const FLOWS: usize = 1500;
+        let (_, max_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, max_files, max_files).unwrap();
+        let localhost = Ipv4Addr::LOCALHOST;
+        let container = UdpSocket::bind((localhost, 0)).await.unwrap();
+        let socket = Socket::new(Domain::IPV4, Type::DGRAM.nonblocking(), None).unwrap();
+        socket.bind(&SocketAddr::from((localhost, 0)).into()).unwrap();
+        let dialed = socket.local_addr().unwrap().as_socket().unwrap();
+        let (_sender, aliases) = watch::channel(Aliases::from([(localhost, localhost)]));
+        let port = container.local_addr().unwrap().port();
+        let _serving = Proxy::new(aliases)
+            .spawn(socket, Protocol::Udp, localhost, port)
+            .unwrap();
+
+        let mut buffer = [0; 16];
+        let mut flows = Vec::new();
+        for _ in 0..FLOWS {
+            let client = UdpSocket::bind((localhost, 0)).await.unwrap();
+            client.send_to(b"ping", dialed).await.unwrap();
+            flows.push((client, container.recv_from(&mut buffer).await.unwrap().1));
+        }
+        for (number, (client, sender)) in flows.iter().enumerate() {
+            container.send_to(b"pong", sender).await.unwrap();
+            let reply = timeout(Duration::from_secs(10), client.recv(&mut buffer)).await;
+            assert!(matches!(reply, Ok(Ok(4))), "flow {number}: {reply:?}");
+        }
     }
 
     async fn check_udp_replies(socket: Socket, wildcard: IpAddr) {
