@@ -123,6 +123,8 @@ pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
 ///
 /// - Containers reach the outside with the node's address as their source, unless the administrator's SNAT
 ///   rules choose another one. Both directions pass through the kernel's stack.
+/// - The TCP segments that a container asks for fit the route to it. A nested container does not know the
+///   overlay's MTU, and its server may get no ICMP errors.
 /// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges
 ///   have no eBPF program, so the rules send the connection into the mesh through `skep0`. Outside clients
 ///   never reach these rules, because the uplink's program takes their packets first. When one of the node's
@@ -183,6 +185,11 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let masquerade = from_containers(&format!(
         "oifgroup != {ENDPOINT_GROUP} oifname != \"{HOST_NAME}\" masquerade"
     ));
+    let clamp_mss = String::from_iter(
+        containers
+            .iter()
+            .map(|source| format!("\t\ttcp flags syn {source} tcp option maxseg size set rt mtu\n")),
+    );
     let to_bridges = from_containers(&format!(
         "meta oifkind \"bridge\" {} goto skep_to_bridge",
         names.other_output(&inputs.open_bridges)
@@ -241,7 +248,7 @@ table inet {TABLE} {{
 \t}}
 \tchain skep_forward {{
 \t\t{FORWARD_FILTER}
-\t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
+{clamp_mss}\t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
 \t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
 {to_gwbridge}{to_bridges}\t}}
 \tchain skep_after_snat {{
