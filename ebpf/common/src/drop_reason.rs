@@ -24,8 +24,8 @@ macro_rules! drop_reasons {
             }
         }
 
-        // A reason beyond the map would not be counted.
-        $(const _: () = assert!($value < crate::DROP_SLOTS);)*
+        // The map's last slots have other counters.
+        $(const _: () = assert!($value < crate::VIP_OVERFLOW_SLOT);)*
     };
 }
 

@@ -88,5 +88,9 @@ pub const COUNTER_SLOTS: u32 = Counter::Dropped as u32 + 1;
 /// The number of slots in the drop map. There are more slots than reasons, so that a new reason needs no new
 /// map. It is a power of two, because the programs extract a reason with a mask.
 pub const DROP_SLOTS: u32 = 128;
+/// The last two slots of the drop map count the new flows that found `WAITING_MESH` or `WAITING_VIP` full. Such a
+/// flow loses its response if it is evicted, but the kernel does not report evictions.
+pub const MESH_OVERFLOW_SLOT: u32 = DROP_SLOTS - 1;
+pub const VIP_OVERFLOW_SLOT: u32 = DROP_SLOTS - 2;
 
 const _: () = assert!(DROP_SLOTS.is_power_of_two());

@@ -435,6 +435,8 @@ pub struct TableUsage {
     pub limit: u32,
     /// The table's kernel memory.
     pub bytes: u64,
+    /// The number of new flows that found the table full. Only the tables of waiting flows count them.
+    pub overflows: Option<u64>,
 }
 
 /// What one [`crate::FlowTables::collect`] found.

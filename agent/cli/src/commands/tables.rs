@@ -35,11 +35,16 @@ pub fn flows(response: &FlowTables) -> String {
             row.table.clone(),
             row.used.to_string(),
             row.limit.to_string(),
+            row.overflows
+                .map_or_else(|| "-".to_string(), |count| count.to_string()),
             row.bytes.to_string(),
             idle_time(&row.table).to_string(),
         ]
     });
-    let rows = render_table(&["TABLE", "USED", "LIMIT", "BYTES", "KEPT WHILE IDLE"], rows);
+    let rows = render_table(
+        &["TABLE", "USED", "LIMIT", "OVERFLOWS", "BYTES", "KEPT WHILE IDLE"],
+        rows,
+    );
     rows.or(response.error.clone()).unwrap_or_default()
 }
 
@@ -47,7 +52,9 @@ pub fn flows(response: &FlowTables) -> String {
 fn idle_time(table: &str) -> &'static str {
     match table {
         "established" => "TCP 24 h, UDP 2 min",
-        "waiting_published" | "waiting_containers" => "30 s; while it is full, new flows go to finished",
+        "waiting_published" | "waiting_containers" => {
+            "30 s; overflows go to finished, and may lose their response"
+        }
         "finished" => "TCP 1 min, UDP 2 min, or until newer flows evict it",
         _ => "",
     }

@@ -95,7 +95,7 @@ fn node_metrics_match_golden() {
     let table = TableUsage {
         used: 5,
         limit: 65536,
-        bytes: 0,
+        ..TableUsage::default()
     };
     let passed = InterfaceStats {
         received: 1000,

@@ -403,6 +403,7 @@ pub async fn flows(daemon: &Daemon) -> FlowTables {
         used: table.used,
         limit: table.limit,
         bytes: table.bytes,
+        overflows: table.overflows,
     };
     match network.flow_usage().await {
         Ok(usage) => FlowTables {

@@ -38,6 +38,8 @@ pub struct FlowTable {
     pub limit: u32,
     /// The kernel memory that the flow table uses.
     pub bytes: u64,
+    /// The number of new flows that found the table full, if the table counts them.
+    pub overflows: Option<u64>,
 }
 
 /// The response to `GET /skep/net/tunnel`.

@@ -49,7 +49,7 @@ fn lru_entries(entries: u32, processors: usize) -> u32 {
 /// The size of each table of waiting flows. Only unanswered flows stay there for long, and the agent removes
 /// them after 30 to 40 s. So 32,768 entries are enough for 800 such flows per second.
 fn waiting_flows(max_flows: u32) -> u32 {
-    (max_flows / 4).clamp(1, 65_536)
+    (max_flows / 4).max(1)
 }
 
 /// The min size of the table of finished TCP flows to published ports. The three other tables of finished
@@ -89,6 +89,12 @@ mod tests {
         assert!(large > 3 * MIN_FLOWS, "{large}");
         assert!(u64::from(large) * BYTES_PER_FLOW <= (64 << 30) / 400);
         assert_eq!([256 << 30, u64::MAX].map(max_flows), [524_288; 2]);
+    }
+
+    #[test]
+    fn room_for_waiting_flows_follows_the_max_number_of_flows() {
+        let sizes = [MIN_FLOWS, 400_000, MAX_FLOWS].map(|flows| max_entries(Capacity::Waiting, flows, 1));
+        assert_eq!(sizes, [32_768, 100_000, 2_097_152]);
     }
 
     #[test]

@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use skep_ebpf_common::flow_state::{TCP, is_open, lifetime_s};
-use skep_ebpf_common::{FLOW_MESH, FlowFlags, FlowKey, FlowValue, Setting, maps};
+use skep_ebpf_common::{
+    FLOW_MESH, FlowFlags, FlowKey, FlowValue, MESH_OVERFLOW_SLOT, Setting, VIP_OVERFLOW_SLOT, maps,
+};
 
 use super::{Datapath, DatapathError};
 use crate::core::flow_eviction::{self, Candidate};
 use crate::core::map_contents::address;
 use crate::io::flows::{FlowTable, usage};
 use crate::io::raw_map::RawMap;
-use crate::tables::{FlowReport, FlowUsage};
+use crate::io::typed_map::PerCpuCounters;
+use crate::tables::{FlowReport, FlowUsage, TableUsage};
 
 /// Separate handles to the flow tables. Reading a full table is slow, so it can run on a blocking thread
 /// without delaying [`Datapath::sync`].
@@ -24,6 +27,7 @@ pub struct FlowTables {
     waiting: [FlowTable; 2],
     finished: [FlowTable; 4],
     settings: RawMap<u32, u32>,
+    drops: PerCpuCounters,
 }
 
 impl FlowTables {
@@ -143,10 +147,16 @@ impl FlowTables {
     /// When a flow table cannot be read.
     pub fn usage(&self) -> Result<FlowUsage, DatapathError> {
         let [waiting_mesh, waiting_vip] = &self.waiting;
+        let waiting = |table: &FlowTable, slot| -> Result<TableUsage, DatapathError> {
+            Ok(TableUsage {
+                overflows: Some(self.drops.sum(slot)?),
+                ..usage(std::slice::from_ref(table))?
+            })
+        };
         Ok(FlowUsage {
             established: usage(std::slice::from_ref(&self.established))?,
-            waiting_mesh: usage(std::slice::from_ref(waiting_mesh))?,
-            waiting_vip: usage(std::slice::from_ref(waiting_vip))?,
+            waiting_mesh: waiting(waiting_mesh, MESH_OVERFLOW_SLOT)?,
+            waiting_vip: waiting(waiting_vip, VIP_OVERFLOW_SLOT)?,
             finished: usage(&self.finished)?,
         })
     }
@@ -196,6 +206,7 @@ impl Datapath {
                 open(maps::FINISHED_VIP)?,
             ],
             settings: RawMap::open(&self.pins, maps::SETTINGS)?,
+            drops: PerCpuCounters::open_pinned_counters(&self.pins, maps::DROPS)?,
         })
     }
 

@@ -2,8 +2,8 @@
 //! which maps there are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray};
@@ -40,10 +40,16 @@ pub enum MapsError {
 }
 
 /// An aya map with its name, which is added to all errors.
-#[derive(Debug)]
 pub struct TypedMap<M> {
     name: &'static str,
     map: M,
+}
+
+// Some of aya's maps do not implement `Debug`.
+impl<M> fmt::Debug for TypedMap<M> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.name)
+    }
 }
 
 pub type HashTable<K, V> = TypedMap<HashMap<MapData, K, V>>;
@@ -206,10 +212,26 @@ impl ArrayMap<u32> {
 }
 
 impl PerCpuCounters {
+    /// Opens another handle to pinned counters.
+    pub fn open_pinned_counters(
+        pins: &Path,
+        declared: map_spec::PerCpuArray<u64>,
+    ) -> Result<Self, MapsError> {
+        let name = declared.name();
+        let map: PerCpuArray<MapData, u64> = MapData::from_pin(pins.join(name))
+            .and_then(|data| Map::from_map_data(data)?.try_into())
+            .map_err(|source| MapsError::Open { map: name, source })?;
+        Ok(Self { name, map })
+    }
+
+    /// The sum of one counter over all CPUs.
+    pub fn sum(&self, slot: u32) -> Result<u64, MapsError> {
+        self.check_read(self.map.get(&slot, 0).map(|values| values.iter().sum()))
+    }
+
     /// Returns the first `slots` counters, each summed over all CPUs.
     pub fn sums(&self, slots: u32) -> Result<Vec<u64>, MapsError> {
-        let sum = |slot: u32| self.map.get(&slot, 0).map(|values| values.iter().sum::<u64>());
-        self.check_read((0..slots).map(sum).collect())
+        (0..slots).map(|slot| self.sum(slot)).collect()
     }
 }
 

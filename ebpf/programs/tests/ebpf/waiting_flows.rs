@@ -138,3 +138,16 @@ fn unanswered_flows_stay_bounded_and_displace_no_others() {
         assert_eq!((table.used, table.limit), (2048, 2048));
     }
 }
+
+#[test]
+fn flows_that_find_their_table_full_are_counted() {
+    let mut lab = lab(8192);
+    forge(&mut lab, |forger| {
+        for (client, excess) in [(Client::Outside(BUSY), 30), (Client::Container, 7)] {
+            (10_000..12_048 + excess).for_each(|port| assert!(client.send(forger, port, Kind::Udp)));
+        }
+    });
+    let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
+    let counts = [usage.waiting_mesh, usage.waiting_vip].map(|table| table.overflows);
+    assert_eq!(counts, [Some(30), Some(7)]);
+}

@@ -133,6 +133,8 @@ views! {
         limit: u32,
         /// The kernel memory of the table.
         bytes: u64,
+        /// For a table of waiting flows: how many new flows found it full, and may have lost their response.
+        overflows: Option<u64>,
     }
 
     struct Tunnel(tunnel: net::Tunnel) {

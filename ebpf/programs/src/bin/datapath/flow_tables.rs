@@ -6,11 +6,14 @@
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::{HashMap, LruHashMap};
 use skep_ebpf_common::flow_state::{FlowClass, Stage, TCP};
-use skep_ebpf_common::{FLOW_MESH, FlowKey, FlowState, FlowValue, Setting};
+use skep_ebpf_common::{
+    FLOW_MESH, FlowKey, FlowState, FlowValue, MESH_OVERFLOW_SLOT, Setting, VIP_OVERFLOW_SLOT,
+};
 
 use crate::family::Family;
 use crate::maps::{
-    FINISHED_TCP, FINISHED_UDP, FINISHED_VIP, FLOWS, SETTINGS, UDP_OVER_QUOTA, WAITING_MESH, WAITING_VIP,
+    DROPS, FINISHED_TCP, FINISHED_UDP, FINISHED_VIP, FLOWS, SETTINGS, UDP_OVER_QUOTA, WAITING_MESH,
+    WAITING_VIP,
 };
 use crate::scratch::PacketScratch;
 
@@ -66,8 +69,22 @@ pub fn insert_new(key: &FlowKey, kind: u8, flow: &FlowValue) -> bool {
         return true;
     }
     // Unanswered flows have filled the table. An LRU table always has space, so new flows still get through.
+    count_overflow(kind);
     remove(key, kind, Stage::Waiting);
     insert_finished(key, kind, flow)
+}
+
+#[inline(always)]
+fn count_overflow(kind: u8) {
+    let slot = if kind == FLOW_MESH {
+        MESH_OVERFLOW_SLOT
+    } else {
+        VIP_OVERFLOW_SLOT
+    };
+    if let Some(count) = DROPS.get_ptr_mut(slot) {
+        // SAFETY: this CPU's own slot.
+        unsafe { *count += 1 };
+    }
 }
 
 /// Moves the flow under `packet.key`. If the established table is full, the flow stays where it is until user
