@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use skep_common::chain;
 use skep_model::AttachmentId;
 use skep_orchestrator::labels::Scope;
+use skep_orchestrator::network::interface_names;
 
 use crate::core::container_request::{self, EndpointRequest, NewAttachment};
 use crate::core::engine_compat::{self, MULTIPLE_ENDPOINTS};
@@ -208,6 +209,7 @@ async fn create_attached(
             }
         }
     }
+    let warnings = interface_name_warnings(&body, attachments);
     let mut deferred = Vec::new();
     if is_old {
         let mut mode_names: Vec<&str> = vec![&mode];
@@ -218,7 +220,7 @@ async fn create_attached(
     if (attachments.is_empty() && deferred.is_empty()) || response.status() != StatusCode::CREATED {
         return Ok(stream_response(response));
     }
-    let created: Value = read_json_response(response.into_body(), "/containers/create").await?;
+    let mut created: Value = read_json_response(response.into_body(), "/containers/create").await?;
     let id = created["Id"].as_str().unwrap_or("");
     if let Err(error) = finish_attachments(api, id, attachments, deferred).await {
         if let Err(error) = api
@@ -230,7 +232,19 @@ async fn create_attached(
         }
         return Err(error);
     }
+    if let Some(listed) = created.get_mut("Warnings").and_then(Value::as_array_mut) {
+        listed.extend(warnings);
+    }
     json_response(StatusCode::CREATED, &created)
+}
+
+fn interface_name_warnings(body: &Value, attachments: &[NewAttachment]) -> Vec<Value> {
+    let endpoints = &body["NetworkingConfig"]["EndpointsConfig"];
+    let networks = attachments.iter().map(|attachment| attachment.name.as_str());
+    networks
+        .filter(|network| endpoints[*network]["DriverOpts"][interface_names::OPTION].is_string())
+        .map(|network| interface_names::warning(network).into())
+        .collect()
 }
 
 /// Finishes attaching a newly created container. First connects it to the `deferred` networks, which an old

@@ -12,7 +12,7 @@ use skep_model::id::object_id;
 use skep_model::{
     Change, Code, CreateService, NetworkId, RemoveService, ServiceSpec, UpdateService, kept_labels,
 };
-use skep_orchestrator::network::{dns_zones, unmatched_peers};
+use skep_orchestrator::network::{dns_zones, interface_names, unmatched_peers};
 use skep_orchestrator::secret_config::revisions;
 use skep_orchestrator::state::mode_of;
 use skep_orchestrator::swarm_summary::ServiceStatus;
@@ -121,6 +121,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     let state = manager.state().borrow().clone();
     warnings.extend(deploy_warnings::warnings(&state, &spec, now()));
     warnings.extend(unmatched_peers::warning(&state, &spec));
+    warnings.extend(interface_names::warnings(&state, &spec));
     if !warnings.is_empty() {
         response["Warnings"] = json!(warnings);
     }
@@ -180,6 +181,7 @@ pub async fn update(
         now(),
     ));
     warnings.extend(unmatched_peers::warning(&state, restored.unwrap_or(&spec)));
+    warnings.extend(interface_names::warnings(&state, restored.unwrap_or(&spec)));
     warnings.extend(image_warning);
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager

@@ -13,6 +13,7 @@ pub mod dns_zones;
 pub mod dynamic_ports;
 pub mod encryption;
 pub mod ingress_ipv6;
+pub mod interface_names;
 pub mod policy;
 pub mod port_limit;
 pub mod probe_key;

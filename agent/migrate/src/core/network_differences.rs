@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use serde_json::Value;
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_model::*;
+use skep_orchestrator::network::interface_names;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
 use super::firewall::{HostRules, gwbridge_subnets};
@@ -15,9 +16,9 @@ use super::firewall::{HostRules, gwbridge_subnets};
 pub fn differences(state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
     let mut notes = Vec::new();
     for service in state.services.values() {
-        notes.extend(
-            service_differences(state, service).map(|text| format!("service {}: {text}", service.spec.name)),
-        );
+        let texts = service_differences(state, service).map(String::from);
+        let texts = texts.chain(interface_names::warnings(state, &service.spec));
+        notes.extend(texts.map(|text| format!("service {}: {text}", service.spec.name)));
     }
     for host in hosts {
         notes.extend(
