@@ -16,6 +16,7 @@ mod generated_updates;
 mod gwbridge;
 mod host_configurations;
 mod http;
+mod interfaces;
 mod known_differences;
 mod local_volumes;
 mod normalize;
@@ -257,6 +258,7 @@ fn main() -> ExitCode {
         suite::run_without_fixture(volume_setups::TESTS),
         suite::run_without_fixture(host_configurations::TESTS),
         suite::run_without_fixture(docker_settings::TESTS),
+        suite::run_without_fixture(interfaces::TESTS),
         suite::run_without_fixture(gwbridge::TESTS),
         suite::run_without_fixture(partial_faults::TESTS),
     ])
