@@ -31,10 +31,12 @@ pub enum Loss {
     Protection,
     /// A feature that only Skep has is lost.
     Features,
+    /// A published port refuses clients that it serves in Swarm.
+    Ports,
 }
 
 impl Loss {
-    const ALL: [Loss; 11] = [
+    const ALL: [Loss; 12] = [
         Loss::Services,
         Loss::Objects,
         Loss::Settings,
@@ -46,6 +48,7 @@ impl Loss {
         Loss::Data,
         Loss::Protection,
         Loss::Features,
+        Loss::Ports,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -61,6 +64,7 @@ impl Loss {
             Loss::Data => "data",
             Loss::Protection => "protection",
             Loss::Features => "features",
+            Loss::Ports => "ports",
         }
     }
 }

@@ -24,6 +24,7 @@ pub(crate) mod swarmkit;
 pub(crate) mod swarmkit_store;
 pub(crate) mod translate;
 pub(crate) mod tunnel_ports;
+pub(crate) mod ufw;
 pub(crate) mod undo;
 pub(crate) mod unfinished_updates;
 mod wal;

@@ -4,4 +4,4 @@
 pub mod core;
 pub mod io;
 
-pub use self::core::docker_user::TABLE as MESH_FILTER_TABLE;
+pub use self::core::docker_user::{DNAT_CHAIN as MESH_FORWARD_CHAIN, TABLE as MESH_FILTER_TABLE};

@@ -9,9 +9,10 @@
 //! | folder | purpose |
 //! |---|---|
 //! | `core`, `io` | small pieces that several features share |
+//! | `closures` | ports that stay open after an upgrade, until the user confirms |
 //! | `peers` | the addresses and the liveness of other nodes |
 //! | `links` | the node's interfaces and uplinks |
-//! | `ipsec` | the host's IPsec policies, which turn the fast path off |
+//! | `ipsec` | the host's IPsec policies, which the fast path must not bypass |
 //! | `encryption` | the WireGuard devices of encrypted networks |
 //! | `bridges` | `docker_gwbridge`, and the host's other bridges |
 //! | `host_ports` | `docker run -p` and `mode=host` on overlays |
@@ -21,7 +22,7 @@
 //! | `mesh` | the ports that every node serves |
 //! | `port_forwarding` | published ports during a migration from Docker Swarm |
 //! | `dns` | names for containers and for outside clients |
-//! | `firewall` | the nftables table `skep`, iptables and firewalld |
+//! | `firewall` | the nftables table `skep`, iptables, ufw and firewalld |
 //! | `overlay` | networks, endpoints and virtual IPs |
 //! | `gateway` | the configuration of this node's HTTP gateway |
 //! | `datapath` | combines the features' entries, and writes the eBPF maps |
@@ -47,6 +48,7 @@
 
 pub mod access;
 mod bridges;
+mod closures;
 pub mod connectivity;
 pub mod core;
 mod datapath;

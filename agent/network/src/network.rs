@@ -1,6 +1,6 @@
 //! The handle of a running network: its reports, its requests, and its stop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -288,6 +288,14 @@ impl Network {
     /// When the network has stopped.
     pub async fn zone_listeners(&self) -> Result<ZoneServerStatus, NetworkError> {
         self.request(ReconcilerRequest::ZoneListeners).await
+    }
+
+    /// Lets the ports close that have stayed open since an upgrade, and returns them.
+    ///
+    /// # Errors
+    /// When the network has stopped, or the confirmation cannot be stored.
+    pub async fn confirm_closures(&self) -> Result<BTreeSet<String>, NetworkError> {
+        Ok(self.request(ReconcilerRequest::Confirm).await??)
     }
 
     /// How full the flow tables are.

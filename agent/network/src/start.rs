@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::io::deny_list::{BanMaps, BanTable};
 use crate::bridges::io::outage::Outage;
+use crate::closures::io::file::Closures;
 use crate::connectivity::io::tester;
 use crate::core::constants::{DNS_PORT, NAMESPACE_FILE, RESOLVER};
 use crate::datapath::io::maps::DataPlane;
@@ -113,6 +114,7 @@ pub async fn start(
         interfaces.indexes(),
         interfaces.mtu(),
         user_rules.current(),
+        user_rules.ufw.rules.clone(),
     );
     let lost_ports = driver.lost_ports().await;
     // If nft does not run, the firewall's step reports that.
@@ -160,6 +162,7 @@ pub async fn start(
         table_changes: 0,
         has_bridge_table,
         conntrack: Conntrack::new(&lost_ports),
+        closures: Closures::load(&config.state_dir, config.is_new),
     };
     startup.spawn(bridge_classifier::run(
         config.engine,

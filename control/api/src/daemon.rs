@@ -285,6 +285,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn rekey(&self) -> Result<bool, ApiError> {
         Err(page_not_found())
     }
+    /// Lets the ports close that have stayed open since an upgrade, and returns them.
+    async fn confirm_closures(&self) -> Result<Vec<String>, ApiError> {
+        Err(page_not_found())
+    }
     /// Sends a test alert.
     async fn test_alert(&self) -> Result<AlertTest, ApiError> {
         Err(page_not_found())

@@ -8,6 +8,7 @@ use hyper::{Method, Request};
 use serde::Serialize;
 use skep_model::SecretOrConfigKind;
 use skep_model::api::EmptyResponse;
+use skep_model::api::ingress::Confirmed;
 use skep_model::api::net::RekeyResponse;
 
 use crate::core::query::{Query, decode};
@@ -160,6 +161,9 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "config"]) => ok(&api.daemon.config()?),
         ("POST", ["skep", "net", "rekey"]) => ok(&RekeyResponse {
             started: api.daemon.rekey().await?,
+        }),
+        ("POST", ["skep", "ingress", "confirm"]) => ok(&Confirmed {
+            ports: api.daemon.confirm_closures().await?,
         }),
         ("POST", ["skep", "alert", "test"]) => ok(&api.daemon.test_alert().await?),
         ("POST", ["skep", "ui", "link", duration, access @ ..]) => {

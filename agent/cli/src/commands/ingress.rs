@@ -5,7 +5,7 @@ mod deny;
 use clap::Subcommand;
 use skep_client::output::Output;
 use skep_host::{say, say_error};
-use skep_model::api::ingress::{Ipv6Status, SetAllowList, SetIpv6};
+use skep_model::api::ingress::{Confirmed, Ipv6Status, SetAllowList, SetIpv6};
 
 use super::json;
 use super::tables;
@@ -20,6 +20,8 @@ pub enum IngressCommand {
         #[command(subcommand)]
         command: AllowCommand,
     },
+    /// Close the ports of this node that have stayed open since an upgrade. `skep status` lists them
+    Confirm,
     /// Ban clients from all published ports, on all nodes. Nodes and trusted proxies are never banned
     Deny {
         #[command(subcommand)]
@@ -60,9 +62,19 @@ pub enum Ipv6Command {
 pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
         IngressCommand::Allow { command } => allow(command).await,
+        IngressCommand::Confirm => confirm().await,
         IngressCommand::Deny { command } => deny::run(command).await,
         IngressCommand::Ipv6 { command } => ipv6(command).await,
     }
+}
+
+async fn confirm() -> anyhow::Result<()> {
+    let Confirmed { ports } = skep_client::post_empty("/skep/ingress/confirm").await?;
+    match ports.is_empty() {
+        true => say!("no port of this node waits for a confirmation"),
+        false => say!("confirmed on this node: {}", ports.join(", ")),
+    }
+    Ok(())
 }
 
 async fn allow(command: AllowCommand) -> anyhow::Result<()> {

@@ -33,6 +33,7 @@ use super::loss_notes::Notes;
 use super::network_differences;
 use super::service_requirements::is_global;
 use super::swarmkit::OldSwarm;
+use super::ufw;
 
 /// The network drivers that Skep knows. With any other driver, each node creates its own local network.
 const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
@@ -142,6 +143,7 @@ fn build(old: &OldSwarm, options: &TranslateOptions) -> Result<Translation, Tran
     builder.remove_superseded_nodes()?;
     let differences = network_differences::differences(&builder.state, &options.firewalls);
     builder.notes.differences.extend(differences);
+    ufw::note_closed_ports(&builder.state, &options.firewalls, &mut builder.notes);
     let backup = Backup {
         created_at: old.last_changed_at,
         node_id: options.node_id.clone(),

@@ -262,6 +262,36 @@ fn firewalls() -> Vec<firewall::HostRules> {
 }
 
 #[test]
+fn a_port_that_ufw_denies_needs_consent() {
+    let old = Recording::new("debian-12", "one").old();
+    let web = old
+        .services
+        .iter()
+        .find(|service| service.spec.name == "shop_web");
+    let port = web.unwrap().ports[0].published_port;
+    let deny = format!("-A ufw-user-input -p tcp -m tcp --dport {port} -j DROP\n");
+    for (saved, is_lost) in [
+        (deny.clone(), true),
+        (deny.replace("tcp", "esp"), false),
+        (deny.replace(&port.to_string(), "23"), false),
+        (deny.replace("DROP", "ACCEPT") + &deny, false),
+        (
+            deny.replace("input", "forward").replace("DROP", "ACCEPT") + &deny,
+            false,
+        ),
+        (":INPUT DROP [0:0]\n:ufw-user-input - [0:0]".to_string(), false),
+    ] {
+        let mut start = start(&old, "host1");
+        start.firewalls = firewalls();
+        start.firewalls[0].filters = vec![saved.clone()];
+        let losses = translate(&old, &start).unwrap().notes.left_behind;
+        let expected = format!("[ports] service shop_web: on host1, port {port}/tcp will refuse");
+        let found = losses.iter().any(|note| note.to_string().starts_with(&expected));
+        assert_eq!(found, is_lost, "{saved}: {losses:?}");
+    }
+}
+
+#[test]
 fn docker_user_rules_require_allow_options() {
     let old = Recording::new("debian-12", "one").old();
     let with = |options: &[&str]| {

@@ -71,8 +71,10 @@ hooks! {
         PREROUTING_FIRST: filter -390;
         PREROUTING_RAW: filter -300;
         PREROUTING_AFTER_CONNTRACK: filter -199;
-        /// Allow lists and bans, which see the address that the client has dialed.
+        /// Allow lists, bans and ufw's rules, which see the address that the client has dialed.
         PREROUTING_ACCESS: filter -150;
+        /// Returns the mesh's packets to the data plane, if only ufw's rules apply to them.
+        PREROUTING_ADMIT: filter -149;
         DNAT_MIGRATION: nat -110;
         /// After a migration has marked the connections that another host has checked.
         DNAT_DETOUR: nat -105;

@@ -114,6 +114,17 @@ pub fn group_by_cause<C: Ord>(
     })
 }
 
+/// Lists ports for a message, as in `80,443/tcp and 53/udp`. Returns `None` if there are none.
+pub fn describe(ports: &BTreeSet<Port>) -> Option<String> {
+    let groups = group_by_cause(
+        ports
+            .iter()
+            .map(|port| (port.number, protocol_name(port.protocol))),
+    );
+    let texts = Vec::from_iter(groups.map(|(numbers, protocol)| format!("{numbers}/{protocol}")));
+    (!texts.is_empty()).then(|| texts.join(" and "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,3 +17,4 @@ pub(crate) mod nft_listing;
 pub(crate) mod ruleset;
 pub(crate) mod samples;
 pub(crate) mod stale_flows;
+pub mod ufw;

@@ -10,5 +10,6 @@ pub(crate) mod input_filter;
 pub mod iptables;
 pub(crate) mod nft_events;
 pub mod nftables;
+pub(crate) mod ufw;
 pub(crate) mod user_rules;
 pub(crate) mod watcher;

@@ -80,7 +80,15 @@ impl Component {
             Component::Metrics => *id == Id::Metrics,
             Component::ManagerData => *id == Id::ManagerData,
             Component::Manager => *id == Id::Manager,
-            Component::Network => matches!(id, Id::NetworkProblem | Id::DockerUser | Id::FlowTable),
+            Component::Network => matches!(
+                id,
+                Id::NetworkProblem
+                    | Id::DockerUser
+                    | Id::FlowTable
+                    | Id::UfwClosed
+                    | Id::UfwRule
+                    | Id::Unconfirmed
+            ),
             Component::Connectivity => matches!(
                 id,
                 Id::PeerProbes

@@ -340,6 +340,10 @@ impl NodeDaemon for Daemon {
         status_endpoints::rekey(self).await
     }
 
+    async fn confirm_closures(&self) -> Result<Vec<String>, ApiError> {
+        status_endpoints::confirm_closures(self).await
+    }
+
     async fn test_alert(&self) -> Result<AlertTest, ApiError> {
         status_endpoints::test_alert(self).await
     }

@@ -121,6 +121,14 @@ pub async fn rekey(daemon: &Daemon) -> Result<bool, ApiError> {
     started.map_err(|error| errors::error(503, chain(&error)))
 }
 
+pub async fn confirm_closures(daemon: &Daemon) -> Result<Vec<String>, ApiError> {
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
+    let ports = network.confirm_closures().await;
+    ports
+        .map(Vec::from_iter)
+        .map_err(|error| errors::error(503, chain(&error)))
+}
+
 /// Subscribes to the observed flows, until the receiver is dropped.
 pub async fn subscribe_flows(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;

@@ -91,6 +91,14 @@ pub struct FloatingIpInfo {
     pub updated_at: String,
 }
 
+/// The response to `POST /skep/ingress/confirm`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Confirmed {
+    /// The ports that have waited for the confirmation, such as `80/tcp`.
+    pub ports: Vec<String>,
+}
+
 /// The body of `POST /skep/floating-ips`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

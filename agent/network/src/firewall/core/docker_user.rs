@@ -9,6 +9,8 @@
 //!
 //! The kernel stores a conntrack entry only after FORWARD, so netfilter keeps no state. A connection can
 //! therefore still move to another node. In return, the rules see every packet as a new connection.
+//!
+//! If only ufw's rules apply (`ufw.rs`), the packets skip the steps 2 and 3.
 
 use std::net::Ipv4Addr;
 
@@ -25,7 +27,7 @@ use crate::bridges::core::gwbridge::first_alias;
 use crate::core::constants::MESH_ADDRESS;
 use crate::core::netfilter::{
     DETOUR_ZONE, DNAT_DETOUR, FORWARD_DETOUR, FORWARD_LAST, LOOPBACK_INGRESS, POSTROUTING_LAST,
-    PREROUTING_FIRST,
+    PREROUTING_ADMIT, PREROUTING_FIRST,
 };
 use crate::core::nft_syntax::delete_table;
 use crate::core::ports::{group_by_cause, protocol_name};
@@ -37,6 +39,8 @@ use crate::links::core::interfaces::HOST_NAME;
 
 /// The family and name of the nftables table. The family `inet` has no statement `dup`.
 pub const TABLE: &str = "ip skep_user";
+/// The chain of [`TABLE`] that exists while the packets pass FORWARD.
+pub const DNAT_CHAIN: &str = "skep_dnat";
 /// The table that takes the copies of admitted packets from the loopback.
 const RETURN_TABLE: &str = "netdev skep_user";
 /// The subnet that Docker usually gives `docker_gwbridge`.
@@ -47,6 +51,8 @@ const USUAL_GWBRIDGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1)
 pub struct DockerUser {
     /// Whether new IPv4 connections pass the firewall. See `detour.rs`.
     pub has_ipv4_rules: bool,
+    /// Whether ufw may refuse IPv4 clients of the routing mesh.
+    pub has_ufw_rules: bool,
     /// See [`has_rules`].
     pub has_ipv6_rules: bool,
     /// Whether Docker's nftables backend drops new connections to `docker_gwbridge`.
@@ -57,6 +63,11 @@ pub struct DockerUser {
 }
 
 impl DockerUser {
+    /// Whether the tables of [`script`] must exist.
+    pub fn needs_tables(self) -> bool {
+        self.has_ipv4_rules || self.has_ufw_rules
+    }
+
     /// Whether the mesh refuses new connections from outside, because the host's rules cannot decide on them.
     pub fn closes_mesh(self) -> bool {
         self.awaits_docker || self.is_bridge_filtered && self.has_ipv4_rules
@@ -162,16 +173,11 @@ pub fn removal_script() -> String {
 
 /// Returns the script for `nft -f` that replaces the tables, or removes them if the host has no IPv4 rules.
 /// `host` is the interface index of `skep0`.
-///
-/// Containers and some other clients reach the mesh through the firewall, at link-local addresses. The table
-/// replaces these addresses with [`ingress_address`] while a packet passes FORWARD.
 pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
     let removal = removal_script();
-    if !rules.has_ipv4_rules {
+    if !rules.needs_tables() {
         return removal;
     }
-    let address = ingress_address(tables.gwbridge.as_ref().map(|bridge| bridge.address));
-    let link_local = format!("{{ {MESH_ADDRESS}, {} }}", placeholder_range());
     let without_df = ADMITTED_MARK | ADMITTED_WITHOUT_DF;
     let return_path = return_path(host);
     let verdict = match rules.closes_mesh() {
@@ -179,13 +185,37 @@ pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
         false => format!("ct zone set {DETOUR_ZONE} meta mark set 0"),
     };
     // The rules test the zone of the reply direction, because a migration's zones have only the other one.
+    let admit = format!("ct reply zone {DETOUR_ZONE} goto skep_admit");
+    let path = match rules.has_ipv4_rules {
+        true => forward_path(tables, &admit),
+        false => format!("\tchain skep_after_access {{\n\t\t{PREROUTING_ADMIT}\n\t\t{admit}\n\t}}\n"),
+    };
     format!(
         "{removal}table {TABLE} {{
 \tchain skep_zone {{
 \t\t{PREROUTING_FIRST}
 \t\tmeta mark {UNFILTERED_MARK:#x} {verdict}
 \t}}
-\tchain skep_dnat {{
+\tchain skep_admit {{
+\t\tmeta mark set {ADMITTED_MARK:#x} meta priority set {ADMITTED_MARK:#x}
+\t\tip frag-off & 0x4000 == 0 meta mark set {without_df:#x} meta priority set {without_df:#x}
+\t\tip daddr set ct original ip daddr dup to 127.0.0.1
+\t\tdrop
+\t}}
+{path}}}
+{return_path}"
+    )
+}
+
+/// Returns the chains that lead a packet through FORWARD, and then to the rule `admit`.
+///
+/// Containers and some other clients reach the mesh through the firewall, at link-local addresses. The chains
+/// replace these addresses with [`ingress_address`] while a packet passes FORWARD.
+fn forward_path(tables: &Tables, admit: &str) -> String {
+    let address = ingress_address(tables.gwbridge.as_ref().map(|bridge| bridge.address));
+    let link_local = format!("{{ {MESH_ADDRESS}, {} }}", placeholder_range());
+    format!(
+        "\tchain {DNAT_CHAIN} {{
 \t\t{DNAT_DETOUR}
 \t\tct reply zone {DETOUR_ZONE} dnat to {address}
 \t}}
@@ -194,20 +224,13 @@ pub fn script(tables: &Tables, rules: DockerUser, host: u32) -> String {
 \t\toifname \"{HOST_NAME}\" ip daddr {link_local} ct status dnat ip daddr set {address}
 \t\tiifname \"{HOST_NAME}\" ip saddr {link_local} ct status dnat ip saddr set {address}
 \t}}
-\tchain skep_admit {{
-\t\tmeta mark set {ADMITTED_MARK:#x} meta priority set {ADMITTED_MARK:#x}
-\t\tip frag-off & 0x4000 == 0 meta mark set {without_df:#x} meta priority set {without_df:#x}
-\t\tip daddr set ct original ip daddr dup to 127.0.0.1
-\t\tdrop
-\t}}
 \tchain skep_after_filter {{
 \t\t{FORWARD_LAST}
-\t\tct reply zone {DETOUR_ZONE} goto skep_admit
+\t\t{admit}
 \t\toifname \"{HOST_NAME}\" ip daddr {address} ip daddr set ct reply ip saddr
 \t\tiifname \"{HOST_NAME}\" ip saddr {address} ip saddr set ct reply ip saddr
 \t}}
-}}
-{return_path}"
+"
     )
 }
 

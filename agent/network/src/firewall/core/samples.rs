@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use skep_ebpf_loader::{
@@ -22,7 +23,9 @@ use crate::core::ports::{Port, PortRecord};
 use crate::dns::core::rate_limit;
 use crate::dns::core::redirect::{Redirect, dns_redirect_script};
 use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
-use crate::firewall::core::{confined_host_ports, docker_user};
+use crate::firewall::core::ufw::plan::{Plan, Target};
+use crate::firewall::core::ufw::rules::Rules;
+use crate::firewall::core::{confined_host_ports, docker_user, ufw};
 use crate::host_ports::core::docker_settings::ForwardedClients;
 use crate::host_ports::core::ipv6::{self as host_ports_ipv6, Ipv6Forward};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
@@ -154,9 +157,25 @@ fn host_script(interface: &str) -> String {
     };
     let confined = confined_host_ports::chains(&inputs, &Assignments::default(), &allow_list_tables());
     inputs.extra_chains += &confined;
+    let ufw = ufw::script::chains(&ufw_plan(), &inputs, &[NODE.into()]);
+    inputs.extra_chains += &ufw;
     let senders = BTreeSet::from([LOOPBACK_INDEX]);
     inputs.extra_chains += &confined_bridges::chain(&senders, &protected_port_tables(), inputs.ports);
     script(&inputs)
+}
+
+fn ufw_plan() -> Plan {
+    let rules = "-A ufw-user-input -s 203.0.113.0/24 -i eth+ -j ACCEPT
+-A ufw-user-input -d 192.0.2.1/32 -p tcp --sport 53 -j DROP
+-A ufw-user-input -p tcp --dport 80 -j REJECT --reject-with tcp-reset";
+    let port = PortConfig {
+        published_port: 80,
+        ..PortConfig::default()
+    };
+    Plan::new(
+        Arc::new(Rules::parse(rules)),
+        Target::of_service(&port).as_slice(),
+    )
 }
 
 /// Returns a container with two `docker run -p` ports. One port is bound to all addresses, and the other to a

@@ -1,4 +1,5 @@
-//! Lists the host's nftables and iptables-legacy rules for `core/foreign_rules.rs`.
+//! Lists the host's nftables and iptables-legacy rules for `core/foreign_rules.rs`. An inbound IPsec policy counts
+//! as such a rule, because the kernel checks it only for the packets that it forwards or delivers.
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -8,6 +9,7 @@ use skep_host::io::firewall::run;
 use crate::firewall::core::detour::Search;
 use crate::firewall::core::foreign_rules::{docker_filters_gwbridge, in_legacy_tables, in_nftables};
 use crate::io::sysctl;
+use crate::ipsec::io::xfrm;
 
 /// Searches the host's firewall. Rules that cannot be listed count as foreign.
 pub async fn search() -> Search {
@@ -26,6 +28,9 @@ async fn try_search() -> anyhow::Result<Search> {
         // The kernel then refuses the clients, as in Swarm.
         None if !sysctl::is_forwarding()? && dockerd::settings()?.leaves_forwarding => {
             Some("dockerd leaves forwarding off".to_string())
+        }
+        None if xfrm::policies()?.iter().any(|policy| policy.is_inbound) => {
+            Some("an inbound IPsec policy".to_string())
         }
         None => in_legacy_tables(&save_legacy_tables().await?),
     };

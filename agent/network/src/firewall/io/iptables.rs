@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use std::process::Output;
 
 use serde_json::Value;
-use skep_host::core::iptables::ListedChain;
+use skep_host::core::iptables::{ListedChain, ListedRule};
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
@@ -222,6 +222,24 @@ pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
 pub(super) async fn may_block_input(tool: &'static str) -> Result<bool, ToolError> {
     let listed = list(tool, Chain::Input).await?;
     Ok(listed.is_some_and(|rules| may_block(&rules)))
+}
+
+/// Lists the rules of another program's chain. Returns `None` if the chain or `tool` is missing.
+///
+/// # Errors
+/// When `tool` cannot be run.
+pub(super) async fn list_rules(
+    tool: &'static str,
+    chain: &str,
+) -> Result<Option<Vec<ListedRule>>, ToolError> {
+    match run(tool, "list a chain", &["-S", chain], &[]).await {
+        Ok(output) if output.status.success() => Ok(Some(
+            ListedChain::parse(&String::from_utf8_lossy(&output.stdout)).rules,
+        )),
+        Ok(_) => Ok(None),
+        Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 async fn is_installed(tool: &'static str) -> bool {

@@ -10,6 +10,7 @@ use crate::firewall::core::detour::{Detour, Search};
 use crate::firewall::core::docker_user::DockerUser;
 use crate::firewall::core::input_filter::InputSearches;
 use crate::firewall::io::boot::Markers;
+use crate::firewall::io::ufw::Ufw;
 use crate::firewall::io::{foreign_rules, input_filter, iptables};
 use crate::io::tool_error::ToolError;
 
@@ -20,6 +21,7 @@ pub struct UserRules {
     has_ipv6_rules: bool,
     is_bridge_filtered: bool,
     input: InputSearches,
+    pub ufw: Ufw,
     /// See [`DockerUser::awaits_docker`].
     pub awaits_docker: bool,
     markers: Markers,
@@ -38,6 +40,7 @@ impl UserRules {
             has_ipv6_rules: false,
             is_bridge_filtered: false,
             input: InputSearches::default(),
+            ufw: Ufw::default(),
             awaits_docker: setting != MeshFirewall::Off && markers.must_wait(),
             markers,
             recorded: None,
@@ -52,6 +55,12 @@ impl UserRules {
     pub fn current(&self) -> DockerUser {
         DockerUser {
             has_ipv4_rules: self.setting == MeshFirewall::On || self.detour.is_on() || self.awaits_docker,
+            has_ufw_rules: self.setting != MeshFirewall::Off
+                && self
+                    .ufw
+                    .rules
+                    .as_ref()
+                    .is_some_and(|rules| rules.may_refuse_ipv4()),
             has_ipv6_rules: self.has_ipv6_rules,
             is_bridge_filtered: self.is_bridge_filtered,
             awaits_docker: self.awaits_docker,
@@ -62,12 +71,13 @@ impl UserRules {
     /// Reads the rules again. `has_new_rules` is whether another program may have added one.
     pub async fn refresh(&mut self, has_new_rules: bool) -> Result<(), ToolError> {
         let mesh = self.refresh_mesh(has_new_rules).await;
+        let ufw = self.ufw.refresh(has_new_rules, self.started_at.elapsed()).await;
         if self.input.is_due(has_new_rules) {
             let found = input_filter::search().await;
             self.input.record(found.as_ref().ok().copied());
             found?;
         }
-        mesh
+        mesh.and(ufw)
     }
 
     /// An error affects only IPv6.

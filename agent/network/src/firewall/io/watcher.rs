@@ -12,6 +12,7 @@ use std::future::pending;
 use std::io;
 use std::net::Ipv4Addr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_docker::engine::Engine;
@@ -23,11 +24,13 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::NetworkError;
 use crate::firewall::core::check_schedule::{CheckSchedule, Signs};
 use crate::firewall::core::docker_user::DockerUser;
+use crate::firewall::core::ufw::rules::Rules;
 use crate::firewall::io::nft_events::NftEvents;
 use crate::firewall::io::user_rules::UserRules;
 use crate::firewall::io::{boot, firewalld, iptables, nftables};
 use crate::io::sysctl;
 use crate::io::tool_error::ToolError;
+use crate::ipsec::io::xfrm::PolicyEvents;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a second check after rules were lost. dockerd may still be restoring its own chains
@@ -42,6 +45,8 @@ pub struct FirewallStatus {
     pub table_changes: u64,
     /// `None` until a check has succeeded.
     pub docker_user: Option<DockerUser>,
+    /// `None` until ufw's chains were listed.
+    pub ufw: Option<Arc<Rules>>,
     /// A message for the user about each check or repair that failed.
     pub problems: Vec<String>,
 }
@@ -60,13 +65,20 @@ pub async fn run(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut events = NftEvents::open().inspect_err(log_events_error).ok();
     let mut schedule = CheckSchedule::default();
+    let mut policies = PolicyEvents::subscribe();
+    let mut has_new_policies = false;
     let mut docker_started = pin!(boot::wait_for_docker(engine));
     loop {
         let mut is_requested = true;
         let awaited_docker = user_rules.awaits_docker;
         tokio::select! {
             () = &mut docker_started, if awaited_docker => user_rules.awaits_docker = false,
-            _ = tick.tick() => is_requested = false,
+            _ = tick.tick() => is_requested = has_new_policies || user_rules.ufw.is_due(),
+            // The check waits for the next tick, because a VPN server changes its policies for each client.
+            () = policies.changed(), if !has_new_policies => {
+                has_new_policies = true;
+                continue;
+            }
             Ok(()) = ingress_address.changed() => {}
             Ok(()) = gwbridge.changed() => {}
             result = wait_for_rule_loss(events.as_mut()) => match result {
@@ -87,7 +99,10 @@ pub async fn run(
         let address = *ingress_address.borrow_and_update();
         let has_new_rules = events.as_mut().is_none_or(NftEvents::take_new_rules);
         let bridge = gwbridge.borrow_and_update().clone();
-        let has_new_rules = has_new_rules || signs.has_legacy_tables || awaited_docker;
+        let has_new_rules = std::mem::take(&mut has_new_policies)
+            || has_new_rules
+            || signs.has_legacy_tables
+            || awaited_docker;
         check(
             &status,
             &mut user_rules,
@@ -160,7 +175,7 @@ async fn check(
 
 /// Whether the tables exist that the reconciler's firewall step installs.
 async fn has_tables(rules: DockerUser) -> Result<bool, ToolError> {
-    Ok(nftables::exists().await? && (!rules.has_ipv4_rules || nftables::has_user_table().await?))
+    Ok(nftables::exists().await? && (!rules.needs_tables() || nftables::has_user_table().await?))
 }
 
 async fn follow_user_rules(
@@ -173,7 +188,12 @@ async fn follow_user_rules(
     let found = user_rules.current();
     // Report the rules first, so that they apply even if the accept rule cannot be added.
     let before = status.borrow().docker_user;
-    status.send_if_modified(|status| status.docker_user.replace(found) != Some(found));
+    status.send_if_modified(|status| {
+        let is_new = status.docker_user != Some(found) || status.ufw != user_rules.ufw.rules;
+        status.docker_user = Some(found);
+        status.ufw.clone_from(&user_rules.ufw.rules);
+        is_new
+    });
     if found.has_ipv4_rules && ingress_address.is_some() {
         iptables::ensure_mesh_rules(ingress_address).await?;
     } else if !found.has_ipv4_rules && before.is_none_or(|before| before.has_ipv4_rules) {

@@ -1,6 +1,6 @@
 //! Builds and reads the netlink messages that list IPsec policies (`ip xfrm policy`).
 //!
-//! Only a policy's addresses count. Its ports, marks and action are ignored: a needless detour through the
+//! Only a policy's addresses and direction count. Its ports, marks and action are ignored: a needless detour through the
 //! kernel costs little, and a missed policy lets packets leave in clear text.
 
 use std::io;
@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use netlink_packet_core::{DecodeError, NLM_F_DUMP, NetlinkDeserializable, NetlinkHeader};
 use netlink_packet_xfrm::policy::DelGetMessage;
-use netlink_packet_xfrm::{UserPolicyInfo, XFRM_POLICY_MAX, XfrmMessage};
+use netlink_packet_xfrm::{UserPolicyInfo, XFRM_POLICY_MAX, XFRM_POLICY_OUT, XfrmMessage};
 use skep_ebpf_loader::Tables;
 
 use crate::core::netlink_message;
@@ -19,6 +19,8 @@ use crate::core::netlink_message;
 pub struct Selector {
     source: Ipv4Net,
     destination: Ipv4Net,
+    /// Whether the policy checks packets that arrive: those for the host, or those that it forwards.
+    pub is_inbound: bool,
 }
 
 impl Selector {
@@ -26,6 +28,7 @@ impl Selector {
     pub const ALL: Self = Self {
         source: Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0),
         destination: Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0),
+        is_inbound: true,
     };
 
     fn covers(&self, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
@@ -62,6 +65,7 @@ pub fn read(datagram: &[u8], policies: &mut Vec<Selector>) -> io::Result<bool> {
             policies.push(Selector {
                 source: Ipv4Net::new(selector.saddr.to_ipv4(), selector.prefixlen_s).ok()?,
                 destination: Ipv4Net::new(selector.daddr.to_ipv4(), selector.prefixlen_d).ok()?,
+                is_inbound: policy.direction != XFRM_POLICY_OUT,
             });
         }
         Some(())

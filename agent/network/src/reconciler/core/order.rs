@@ -34,6 +34,8 @@ pub enum Input {
     BanTableEvent,
     /// A slow `nft` of another step has succeeded or failed.
     NftEvent,
+    /// The user has run `skep ingress confirm`.
+    Confirmation,
 
     // Values from other tasks.
     Assignments,
@@ -44,6 +46,7 @@ pub enum Input {
     TunnelAddresses,
     /// Whether the host's own rules apply to the routing mesh.
     DockerUser,
+    UfwRules,
     /// Whether this node may reply directly in mode `dsr`.
     DsrAllowed,
 
@@ -83,6 +86,8 @@ pub enum Input {
     IpsecPolicies,
     /// The desired contents of the eBPF maps.
     Tables,
+    /// The rules of ufw that apply to each published port.
+    UfwPlan,
     /// The leases of the floating IPs that this node is ready to serve.
     Leases,
 }
@@ -186,8 +191,9 @@ pub const STEPS: &[StepSpec] = &[
         .reads(&[
             Assignments, Health, Endpoints, TunnelAddresses, DockerUser, DsrAllowed, Mtu,
             Uplinks, OccupiedPorts, Placements, Gwbridge, ForwardedPorts, IpsecPolicies,
+            UfwRules, BridgeOwners, Confirmation,
         ])
-        .writes(&[Tables]),
+        .writes(&[Tables, UfwPlan]),
     step(Step::BanTable, "the deny list in the firewall")
         .reads(&[Bans, Tables, BanTableEvent, FirewallLoss]),
     // Overlays, the mesh, policy and allow lists share this step. The loader orders their writes, so that an
@@ -216,6 +222,7 @@ pub const STEPS: &[StepSpec] = &[
         .reads(&[
             Assignments, Tables, Endpoints, RoutedIpv6, Uplinks, OccupiedPorts, BridgeOwners, OpenBridges,
             SwitchingBridges, BridgePorts, Snapshot, NodeLinks, DockerUser, FirewallLoss, NftEvent, Timer,
+            UfwPlan, ForwardedPorts, Confirmation,
         ]),
 ];
 

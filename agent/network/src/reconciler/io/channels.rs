@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use skep_common::FileError;
 use skep_failover::ProbeSpec;
 use skep_model::Address;
 use skep_model::api::dns::ZoneServerStatus;
@@ -26,6 +27,7 @@ use crate::{DesiredNetworkState, NetworkError};
 #[derive(Debug)]
 pub enum ReconcilerRequest {
     ZoneListeners(oneshot::Sender<ZoneServerStatus>),
+    Confirm(oneshot::Sender<Result<BTreeSet<String>, FileError>>),
     Stop(StopRequest),
 }
 

@@ -8,6 +8,7 @@ use tokio::task::block_in_place;
 
 use crate::access::io::deny_list::{BanMaps, BanTable};
 use crate::bridges::io::outage::Outage;
+use crate::closures::io::file::Closures;
 use crate::core::problems::{Affected, Problem, Problems};
 use crate::datapath::io::maps::DataPlane;
 use crate::dns::io::resolvers::Resolvers;
@@ -65,6 +66,7 @@ pub struct Features {
     /// Whether the table of `access/core/confined_bridges.rs` may exist.
     pub has_bridge_table: bool,
     pub conntrack: Conntrack,
+    pub closures: Closures,
 }
 
 impl NetworkReconciler {
@@ -123,6 +125,11 @@ impl NetworkReconciler {
                 drop(reply.send(block_in_place(|| self.features.zones.listeners())));
                 ControlFlow::Continue(())
             }
+            Some(ReconcilerRequest::Confirm(reply)) => {
+                drop(reply.send(self.features.closures.confirm()));
+                self.events.insert(Input::Confirmation);
+                ControlFlow::Continue(())
+            }
             Some(ReconcilerRequest::Stop(request)) => {
                 self.stop_request = Some(request);
                 ControlFlow::Break(())
@@ -161,7 +168,9 @@ impl Steps for NetworkReconciler {
                 }
                 request = sources.requests.recv() => {
                     self.handle_request(request)?;
-                    continue;
+                    if self.events.is_empty() {
+                        continue;
+                    }
                 }
             }
             return ControlFlow::Continue(());
@@ -194,9 +203,10 @@ impl Steps for NetworkReconciler {
         let is_dsr_allowed = sources.dsr.borrow_and_update().is_allowed;
         values.is_dsr_allowed.set(is_dsr_allowed, changed);
         // `wait` marks the status as seen, because it must not miss the loss of the table.
-        let docker_user = sources.firewall.borrow().docker_user;
-        if let Some(docker_user) = docker_user {
+        let firewall = sources.firewall.borrow().clone();
+        if let Some(docker_user) = firewall.docker_user {
             values.docker_user.set(docker_user, changed);
+            values.ufw_rules.set(firewall.ufw, changed);
         }
         if *sources.locals.borrow_and_update() != *values.driver_endpoints.peek() {
             changed.insert(Input::DriverEvent);

@@ -3,6 +3,7 @@
 
 mod bridges;
 mod firewall;
+mod ufw;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -297,6 +298,7 @@ impl NetworkReconciler {
             }
         }
         built.tables.is_fast_path_off = is_off;
+        self.apply_ufw(run, &mut built.tables);
         // The loader compares the tables with the maps anyway.
         run.overwrite(&mut self.values.tables, built.tables);
     }

@@ -14,6 +14,8 @@ use crate::bridges::core::gwbridge::Bridges;
 use crate::core::endpoint::Endpoints;
 use crate::core::ports::Port;
 use crate::firewall::core::docker_user::DockerUser;
+use crate::firewall::core::ufw::plan::Plan;
+use crate::firewall::core::ufw::rules::Rules;
 use crate::floating_ip::core::placement::Placements;
 use crate::ipsec::core::policies::Selector;
 use crate::links::core::interfaces::Snapshot;
@@ -31,6 +33,7 @@ pub struct Values {
     pub health: Value<NodeHealth>,
     pub tunnel_addresses: Value<Arc<BTreeMap<u32, Vec<Ipv4Addr>>>>,
     pub docker_user: Value<DockerUser>,
+    pub ufw_rules: Value<Option<Arc<Rules>>>,
     pub is_dsr_allowed: Value<bool>,
     pub stub_upstreams: Value<Vec<SocketAddr>>,
     pub snapshot: Value<Snapshot>,
@@ -51,19 +54,27 @@ pub struct Values {
     pub bans: Value<DenyRules>,
     pub ipsec_policies: Value<Vec<Selector>>,
     pub tables: Value<Tables>,
+    pub ufw_plan: Value<Plan>,
     pub leases: Value<Vec<Lease>>,
 }
 
 impl Values {
     /// The arguments are the values that may not be written yet when a step reads them. An empty value in
     /// their place would make later steps remove the state that an earlier agent left.
-    pub fn new(snapshot: Snapshot, node_links: NodeLinks, mtu: u32, docker_user: DockerUser) -> Self {
+    pub fn new(
+        snapshot: Snapshot,
+        node_links: NodeLinks,
+        mtu: u32,
+        docker_user: DockerUser,
+        ufw_rules: Option<Arc<Rules>>,
+    ) -> Self {
         Self {
             assignments: empty(Input::Assignments),
             ended_tasks: empty(Input::EndedTasks),
             health: empty(Input::Health),
             tunnel_addresses: empty(Input::TunnelAddresses),
             docker_user: Value::new(Input::DockerUser, docker_user),
+            ufw_rules: Value::new(Input::UfwRules, ufw_rules),
             is_dsr_allowed: empty(Input::DsrAllowed),
             stub_upstreams: empty(Input::StubUpstreams),
             snapshot: Value::new(Input::Snapshot, snapshot),
@@ -84,6 +95,7 @@ impl Values {
             bans: empty(Input::Bans),
             ipsec_policies: empty(Input::IpsecPolicies),
             tables: empty(Input::Tables),
+            ufw_plan: empty(Input::UfwPlan),
             leases: empty(Input::Leases),
         }
     }

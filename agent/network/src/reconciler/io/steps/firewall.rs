@@ -1,13 +1,13 @@
 //! The step that writes the node's firewall rules.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::in_force;
 use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
 use crate::core::interface_names::InterfaceNames;
 use crate::core::ports::published_ports;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
-use crate::firewall::core::{confined_host_ports, docker_user, nft_events, stale_flows};
+use crate::firewall::core::{confined_host_ports, docker_user, nft_events, stale_flows, ufw};
 use crate::firewall::io::nftables;
 use crate::host_ports::core::docker_settings::{Access, Restrictions, forwarded_clients};
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
@@ -66,6 +66,14 @@ impl NetworkReconciler {
         };
         let confined = confined_host_ports::chains(&inputs, assignments, tables);
         inputs.extra_chains += &confined;
+        let forwarders = values
+            .forwarded_ports
+            .read(run)
+            .iter()
+            .flat_map(|host| &host.table.hosts);
+        let forwarders = Vec::from_iter(forwarders.copied().map(IpAddr::V4));
+        let ufw = ufw::script::chains(values.ufw_plan.read(run), &inputs, &forwarders);
+        inputs.extra_chains += &ufw;
         let senders = confined_bridges::confined_ports(values.bridge_ports.read(run), locals, tables);
         inputs.extra_chains += &confined_bridges::chain(&senders, tables, inputs.ports);
         let host = values.node_links.read(run).host;

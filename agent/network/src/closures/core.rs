@@ -1,0 +1,3 @@
+//! Decides which ports stay open.
+
+pub(crate) mod spared;

@@ -1,0 +1,3 @@
+//! Stores which ports stay open.
+
+pub(crate) mod file;
