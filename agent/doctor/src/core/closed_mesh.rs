@@ -1,4 +1,4 @@
-//! Decides whether an nftables chain closes all published ports of this node. The agent reports that to the
+//! Decides whether a firewall closes all published ports of this node. The agent reports that to the
 //! managers. Hosts close single ports, and filter outbound traffic, on purpose. So nothing is reported while
 //! any client may reach any port.
 
@@ -7,14 +7,17 @@ use skep_host::core::iptables::{GATEWAY_BRIDGE, is_docker_bridge};
 use skep_model::api::advice::Advice;
 use skep_model::{Assignments, PortConfig, PublishMode};
 use skep_network::core::ports::{Port, ports_in_mode, protocol_name};
+use skep_network::firewall::MESH_FORWARD_CHAIN;
 use skep_network::links::core::interfaces::NAME_PREFIX;
 
 use super::firewall_mesh::blocking_rule;
-use super::firewall_verdict::Packet;
+use super::firewall_verdict::{Packet, dropped_by};
+use super::iptables::filter_table;
 
 pub fn advice() -> Advice {
     let explanation = format!(
-        "to open them, add to that chain, after your bans: oifname \"{GATEWAY_BRIDGE}\" ct status dnat accept. See the rules"
+        "to open them, add to that chain, after your bans: oifname \"{GATEWAY_BRIDGE}\" ct status dnat accept. \
+         In iptables, that is: -o {GATEWAY_BRIDGE} -m conntrack --ctstate DNAT -j ACCEPT. See the rules"
     );
     Advice::new(explanation, "nft --terse list ruleset")
 }
@@ -39,7 +42,11 @@ pub fn forwarded_ports(assignments: &Assignments, proxies_host_ports: bool) -> V
 }
 
 /// Describes the problem if all `ports` are closed on all of the host's `interfaces` that face clients.
-pub fn problem(ruleset: &Value, interfaces: &[String], ports: &[Port]) -> Option<String> {
+/// `filters` is the output of `iptables-save -t filter`, for each variant of iptables.
+pub fn problem(ruleset: &Value, filters: &[String], interfaces: &[String], ports: &[Port]) -> Option<String> {
+    let mut objects = ruleset["nftables"].as_array().into_iter().flatten();
+    let passes_forward = objects.any(|object| object["chain"]["name"] == MESH_FORWARD_CHAIN);
+    let filters = if passes_forward { filters } else { &[] };
     let is_internal = |name: &str| is_docker_bridge(name) || name.starts_with(NAME_PREFIX);
     let mut rule = None;
     for from in interfaces.iter().filter(|name| !is_internal(name)) {
@@ -50,7 +57,8 @@ pub fn problem(ruleset: &Value, interfaces: &[String], ports: &[Port]) -> Option
                 from,
                 to: Some(GATEWAY_BRIDGE),
             };
-            rule = Some(blocking_rule(ruleset, &packet)?);
+            let in_iptables = |saved: &String| dropped_by(&filter_table(saved, &packet)?, packet.hook());
+            rule = Some(blocking_rule(ruleset, &packet).or_else(|| filters.iter().find_map(in_iptables))?);
         }
     }
     rule.map(|rule| format!("the firewall closes all ports of the routing mesh on this node: {rule}"))
@@ -119,7 +127,7 @@ mod tests {
         objects.push(json!({"chain": {"family": "ip", "table": "skep_user", "name": "any"}}));
         let interfaces = ["docker0", "docker_gwbridge", "eth0", "eth1", "skep0"].map(String::from);
         let ports = forwarded_ports(assignments, false);
-        problem(&json!({"nftables": objects}), &interfaces, &ports)
+        problem(&json!({"nftables": objects}), &[], &interfaces, &ports)
     }
 
     #[test]
@@ -186,6 +194,43 @@ mod tests {
         }
     }
 
+    /// Checks a host with the FORWARD policy DROP, and with these rules in `DOCKER-USER`.
+    fn check_iptables(skep_chain: &str, rules: &[&str]) -> Option<String> {
+        let saved = format!(
+            "*filter\n:FORWARD DROP [0:0]\n:DOCKER-USER - [0:0]\n-A FORWARD -j DOCKER-USER
+-A FORWARD -d 172.18.0.2/32 ! -o skep0 -m conntrack --ctstate DNAT -m comment --comment skep-mesh -j ACCEPT\n{}",
+            String::from_iter(rules.iter().map(|rule| format!("-A DOCKER-USER {rule}\n")))
+        );
+        let ruleset =
+            json!({"nftables": [{"chain": {"family": "ip", "table": "skep_user", "name": skep_chain}}]});
+        let ports = forwarded_ports(&assignments(&[80]), false);
+        problem(&ruleset, &[saved], &["eth0", "eth1"].map(String::from), &ports)
+    }
+
+    #[test]
+    fn iptables_is_reported_only_if_it_admits_no_client() {
+        let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
+        let found = check_iptables(MESH_FORWARD_CHAIN, &[established, "-j DROP"]).unwrap();
+        assert!(found.ends_with("iptables -A DOCKER-USER -j DROP"), "{found}");
+        // The mesh bypasses FORWARD.
+        assert_eq!(check_iptables("skep_admit", &["-j DROP"]), None);
+        assert_eq!(check_iptables(MESH_FORWARD_CHAIN, &["-i eth0 -j DROP"]), None);
+        for exception in [
+            "-j RETURN",
+            "-s 10.0.0.0/8 -j RETURN",
+            "-p tcp -m tcp --dport 80 -j ACCEPT",
+            "-p tcp -m conntrack --ctorigdstport 8080 -j ACCEPT",
+            "-m conntrack --ctstate DNAT -j RETURN",
+            "-j NFQUEUE --queue-num 0",
+        ] {
+            assert_eq!(
+                check_iptables(MESH_FORWARD_CHAIN, &[exception, "-j DROP"]),
+                None,
+                "{exception}"
+            );
+        }
+    }
+
     #[test]
     fn a_table_that_may_be_dormant_is_not_reported() {
         for (flags, is_reported) in [
@@ -213,7 +258,7 @@ mod tests {
         assert_eq!(ports.len(), 1);
         // With `mesh-firewall = false`, Skep's table is missing.
         let ruleset = json!({"nftables": mine(&[])});
-        assert_eq!(problem(&ruleset, &["eth0".to_string()], &ports), None);
+        assert_eq!(problem(&ruleset, &[], &["eth0".to_string()], &ports), None);
 
         assert!(forwarded_ports(&assignments(&[80]), true).is_empty());
         let mut with_ipv6 = assignments(&[]);

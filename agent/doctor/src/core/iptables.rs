@@ -43,7 +43,8 @@ fn match_rule(chain: &str, rule: &ListedRule, packet: &Packet<'_>) -> Rule {
         let value = words.peek().copied().unwrap_or_default();
         if word == "-j" || word == "-g" {
             action = match value {
-                "ACCEPT" => Action::Accept,
+                // The program behind a queue may accept the packet.
+                "ACCEPT" | "NFQUEUE" => Action::Accept,
                 "DROP" | "REJECT" => Action::Drop,
                 "RETURN" => Action::Return,
                 chain if word == "-g" => Action::Goto(chain.to_string()),
@@ -71,7 +72,10 @@ fn match_option(option: &str, value: &str, packet: &Packet<'_>) -> RuleMatch {
         }
         "-i" => match_interface(value, packet.from),
         "-o" => packet.to.map_or(RuleMatch::No, |to| match_interface(value, to)),
-        "--ctstate" | "--state" => RuleMatch::from_bool(value.split(',').any(|state| state == "NEW")),
+        "--ctstate" | "--state" => {
+            let has_state = |state: &str| state == "NEW" || state == "DNAT" && packet.is_dnat();
+            RuleMatch::from_bool(value.split(',').any(has_state))
+        }
         "--dst-type" if packet.to.is_none() => RuleMatch::from_bool(value == "LOCAL"),
         _ => RuleMatch::Maybe,
     }

@@ -1,10 +1,10 @@
-//! Reads the host's interfaces and nftables rules, for `core/closed_mesh.rs`.
+//! Reads the host's interfaces and firewall rules, for `core/closed_mesh.rs`.
 
 use std::sync::Arc;
 
 use anyhow::Context;
 use serde_json::Value;
-use skep_host::io::firewall::run;
+use skep_host::io::firewall::{iptables_save, run};
 use skep_host::io::{dockerd, system};
 use skep_model::Assignments;
 use tokio::task::spawn_blocking;
@@ -23,9 +23,10 @@ pub async fn find_problem(assignments: Arc<Assignments>) -> anyhow::Result<Optio
     // `--terse` omits the elements of sets, of which a blocklist can have millions.
     let listed = run("nft", &["--json", "--terse", "list", "ruleset"]).await?;
     let ruleset: Value = serde_json::from_str(&listed.context("nft is not installed")?)?;
+    let filters = iptables_save().await?;
     let mut interfaces = system::interfaces()?;
     interfaces.retain(|interface| interface.addresses.iter().any(|address| address.is_ipv4()));
     let names = Vec::from_iter(interfaces.into_iter().map(|interface| interface.name));
     // A range of published ports can have thousands of them.
-    Ok(spawn_blocking(move || problem(&ruleset, &names, &ports)).await?)
+    Ok(spawn_blocking(move || problem(&ruleset, &filters, &names, &ports)).await?)
 }
