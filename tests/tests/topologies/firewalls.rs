@@ -18,7 +18,7 @@ const FLOATING_IP: &str = "192.168.50.100";
 const BANNED: &str = "203.0.113.1";
 
 /// The scripts use a copy of the configuration, because the nodes share the machine's `/etc`.
-const UFW: &str = "cp -a /etc/ufw /run/ufw-etc; mount --bind /run/ufw-etc /etc/ufw
+pub const UFW: &str = "cp -a /etc/ufw /run/ufw-etc; mount --bind /run/ufw-etc /etc/ufw
     for port in 2377/tcp 7946 4789/udp; do ufw allow $port; done
     ufw --force enable";
 const FIREWALLD: &str =
