@@ -59,6 +59,7 @@ pub mod recovery_requests;
 pub mod resource_usage;
 pub mod rolling_update;
 pub mod secret_config;
+pub mod shell;
 pub mod silence;
 pub mod spec;
 #[cfg(test)]

@@ -13,6 +13,7 @@ pub use crate::indexed_table::{By, Table};
 use crate::response_cache::ResponseCache;
 pub use crate::shared_map::{RecordKey, Records};
 pub use crate::subnet_cache::SubnetCache;
+use skep_model::shell::quote;
 use skep_model::*;
 
 /// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is
@@ -229,6 +230,7 @@ pub fn node_name(node: &Node) -> &str {
 /// Returns the shell command that removes a node that is down. Swarm refuses to remove a manager.
 /// The command calls the node `name`.
 pub fn node_removal_advice(node: &Node, name: &str) -> String {
+    let name = quote(name);
     match node.raft_id != 0 && !node.manager_address.is_empty() {
         true => format!("docker node demote {name} && docker node rm {name}"),
         false => format!("docker node rm {name}"),

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skep_model::shell::quote;
 
 use super::label_problem::{Problem, Severity};
 use super::settings::{can_be_ordered, is_wildcard};
@@ -182,7 +183,7 @@ fn unorderable_name_problems(hosts: &TlsHosts) -> impl Iterator<Item = Problem> 
         let label = format!("traefik.http.routers.{}.tls", hosts.router);
         let text = if is_wildcard(name) {
             format!(
-                "no certificate is ordered for {name}, because it covers all stacks. Allow it with: skep gateway on --wildcard '{name}'"
+                "no certificate is ordered for {name}, because it covers all stacks. Allow it with: skep gateway on --wildcard {}", quote(name)
             )
         } else {
             format!("no certificate can be ordered for {name}, which is not a public name. Set one of your own")

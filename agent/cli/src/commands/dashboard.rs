@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::de::IgnoredAny;
+use skep_model::shell::quote;
 use skep_client::escape;
 use skep_client::output::Output;
 use skep_host::{say, say_error};
@@ -130,7 +131,8 @@ fn hints(link: &UiLink, options: &LinkOptions) -> String {
     };
     let tunnel = match link.is_local {
         true => format!(
-            "\nThe page is served on this host only. To open it elsewhere, first run this there:\n\n    ssh -N -L {port}:{listen} {node}\n"
+            "\nThe page is served on this host only. To open it elsewhere, first run this there:\n\n    ssh -N -L {port}:{listen} {}\n",
+ quote(node)
         ),
         false => String::new(),
     };

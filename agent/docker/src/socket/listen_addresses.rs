@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde_json::{Map, Value, json};
+use skep_model::shell::single_quoted;
 use skep_host::docker_socket::DEFAULT_SOCKET_PATHS;
 use skep_model::api::advice::Advice;
 
@@ -116,7 +117,10 @@ impl Hosts {
             format!("write -H fd:// in place of -H {default_host} in {place}, then take the socket");
         // Without a path, the pattern would also match dockerd's other sockets.
         let command = match file.filter(|_| default_host != "unix://") {
-            Some(file) => format!("sed -i 's|{default_host}|{SYSTEMD_SOCKET}|' '{file}' && {TAKE_SOCKET}"),
+            Some(file) => {
+let script = single_quoted(&format!("s|{default_host}|{SYSTEMD_SOCKET}|"));
+format!("sed -i {script} {} && {TAKE_SOCKET}", single_quoted(file))
+}
             None => TAKE_SOCKET.to_string(),
         };
         Some((text, Advice::new(explanation, command)))

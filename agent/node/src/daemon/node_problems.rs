@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use skep_model::shell::single_quoted;
 use skep_common::blocking::in_place;
 use skep_common::{chain, checksummed_file};
 use skep_dashboard::controller;
@@ -70,7 +71,7 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
         let advice = Advice::new("look for errors of the disk", "dmesg --level err,warn").or_last_resort(
             "if you do not need the file to find the cause, remove it",
             "its damaged contents",
-            format!("rm '{path}'"),
+            format!("rm {}", single_quoted(&path.to_string())),
         );
         Finding::warning(FindingId::DamagedFile, text, advice)
     }));
@@ -84,10 +85,11 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
                 );
                 let explanation =
                     "/usr/share/doc/skep/docs/guides/disaster-recovery.md explains how to go back to it. See its age";
-                let advice = Advice::new(explanation, format!("ls -l '{path}'")).or_last_resort(
+                let path = single_quoted(&path.to_string());
+                let advice = Advice::new(explanation, format!("ls -l {path}")).or_last_resort(
                     "if you do not need it, remove it",
                     "the changes that only this manager had",
-                    format!("rm -r '{path}'"),
+                    format!("rm -r {path}"),
                 );
                 Finding::warning(FindingId::RetainedData, text, advice)
             }),
@@ -148,7 +150,7 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
         .manager()
         .is_some_and(|manager| manager.is_waiting_for_disk());
     let state_dir = context.state_dir.display();
-    let show_disk = format!("findmnt --output TARGET,SIZE,AVAIL,OPTIONS --target '{state_dir}'");
+    let show_disk = format!("findmnt --output TARGET,SIZE,AVAIL,OPTIONS --target {}", single_quoted(&state_dir.to_string()));
     if let Some(storage) = channels.problem(Component::Storage) {
         let text = match is_waiting_for_disk {
             true => format!("{storage}, so the manager of this node has stopped"),

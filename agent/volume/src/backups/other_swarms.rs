@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
+use skep_model::shell::quote;
 use skep_model::{BackupRef, SECOND, Timestamp, VolumeRecord};
 use skep_orchestrator::duration_format::format_age;
 use skep_orchestrator::state::ClusterState;
@@ -116,8 +117,8 @@ pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -
         let is_imported = volumes.iter().any(|other| other.id == successor.id);
         (!is_imported).then(|| {
             format!(
-                "{name} is already in use. To replace its data: skep volume restore {name} --node {} --backup {id}",
-                successor.hostname
+                "{name} is already in use. To replace its data: skep volume restore {} --node {} --backup {id}",
+ quote(name), quote(&successor.hostname)
             )
         })
     };

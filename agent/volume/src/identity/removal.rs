@@ -3,6 +3,7 @@
 
 use skep_host::error_format::chain;
 use skep_manager::NodeClient;
+use skep_model::shell::{inline, quote};
 use skep_model::{ReportVolumes, VolumeMarker, VolumeReportKind};
 use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
@@ -43,8 +44,9 @@ pub async fn report(client: &NodeClient, marker: VolumeMarker) -> Result<(), Vol
     client.report_volumes(report).await.map_err(|error| {
         VolumeError::transient(format!(
             "volume {name} was removed, but the swarm may restore it from its backup or standby: {}. \
-             To prevent that, run 'skep volume forget {name}' on a manager",
-            chain(&error)
+             To prevent that, run {} on a manager",
+            chain(&error),
+            inline(&format!("skep volume forget {}", quote(&name)))
         ))
     })
 }

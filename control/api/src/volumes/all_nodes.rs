@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
+use skep_model::shell::quote;
 use skep_model::api::volumes::{InventoryResponse, VolumeList, VolumeRemoved};
 use skep_model::volume_inventory::{ALL_VOLUMES, Inventory};
 use skep_model::{Change, ForgetVolume, Node, NodeId, NodeState};
@@ -197,8 +198,8 @@ impl<'a> NodeClient<'a> {
         let text = match found.as_slice() {
             [(node, _)] if unreachable.is_empty() || retained == Some(&node.id) => return Ok(*node),
             [_] => format!(
-                "{name} is on {names}, and may be on other nodes too (no response from {}): to remove it from {names}, add --node {names}",
-                unreachable.join(", ")
+                "{name} is on {names}, and may be on other nodes too (no response from {}): to remove it from {names}, add --node {}",
+                unreachable.join(", "), quote(&names)
             ),
             _ => format!(
                 "{name} is on several nodes, each with data of its own: choose one of {names} with --node"

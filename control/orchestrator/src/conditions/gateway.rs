@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use skep_model::shell::quote;
 use skep_model::NodeState;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
@@ -132,7 +133,7 @@ fn expires(names: &str, certificate: &Certificate, now: i64) -> Option<Finding> 
         true => Advice::run(LIST_CERTIFICATES),
         false => Advice::from(format!(
             "upload a new one with skep gateway certificate set {} --cert FILE --key FILE",
-            certificate.name
+            quote(&certificate.name)
         )),
     };
     Some(match left {

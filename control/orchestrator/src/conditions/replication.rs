@@ -1,6 +1,7 @@
 //! The conditions of standbys. A standby fails if it is missing or too old, its source is down, its lease
 //! cannot work, or a failover has left newer data behind.
 
+use skep_model::shell::quote;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::{Finding, FindingId};
@@ -62,11 +63,12 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
         let text = format!(
             "{from} has kept {name}. That data may have writes that the standby on {to} lacked when it took over"
         );
-        let explanation = format!("save what you need, or keep it with skep volume forget {name}; find it");
+        let volume = quote(name);
+        let explanation = format!("save what you need, or keep it with skep volume forget {volume}; find it");
         let advice = Advice::new(explanation, "skep volume ls").or_last_resort(
             "if you do not need that data, remove it",
             "those writes",
-            format!("skep volume rm {name}"),
+            format!("skep volume rm {volume}"),
         );
         let finding = Finding::warning(FindingId::VolumeRetained, text, advice);
         all.push(Condition::failing(&format!("{from}/{name}"), finding));

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_model::shell::inline;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::{Finding, FindingId};
@@ -122,7 +123,7 @@ fn fresh_finding(state: &ClusterState, record: &VolumeRecord) -> Option<Finding>
         let node = state.name_of_node(node_id);
         text += &format!(", which {node} has now");
         let confirm = candidates::choose_node_command(state, record, &record.node_id);
-        let fix = format!("check the data, then confirm it with '{confirm}'");
+        let fix = format!("check the data, then confirm it with {}", inline(&confirm));
         advice = confirm_advice(state, record, &fix).or_last_resort(
             format!("if you need the earlier data instead, let the tasks run on {node}"),
             "the later writes",

@@ -1,6 +1,7 @@
 //! Explains in full sentences why a node cannot take a task, and what the user can do about it. The rules
 //! come from `filter.rs`. Unlike the scheduler, which stops at the first reason, this file lists all reasons.
 
+use skep_model::shell::quote;
 use skep_model::*;
 
 use super::filter::{Filter, TaskFilters};
@@ -117,8 +118,8 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
             let actual = if actual.is_empty() { "nothing" } else { actual };
             let key = text.split(['=', '!']).next().unwrap_or_default().trim();
             let remedy = match key.strip_prefix("node.labels.") {
-                Some(label) => format!("docker node update --label-add {label}=VALUE {name}"),
-                None => format!("docker service update --constraint-rm '{text}' {service}"),
+                Some(label) => format!("docker node update --label-add {}=VALUE {}", quote(label), quote(name)),
+                None => format!("docker service update --constraint-rm {} {service}", quote(text)),
             };
             reason(format!("it does not meet {text}: it has {actual} there"), remedy)
         }
@@ -181,7 +182,7 @@ fn unavailable(node: &Node) -> Reason {
                 Availability::Drain => "it is drained",
                 _ => "it is paused",
             },
-            format!("docker node update --availability active {name}"),
+            format!("docker node update --availability active {}", quote(name)),
         ),
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::shell::quote;
 use skep_model::kept_labels::KEEP_AFFINITY_LABEL;
 use skep_model::*;
 
@@ -127,7 +128,7 @@ fn node_advice(state: &ClusterState, node: &Node) -> String {
 fn relocation_advice(state: &ClusterState, record: &VolumeRecord, node: &Node) -> Option<String> {
     let name = candidates::node_reference(state, &node.id);
     if state.may_run(&node.id) {
-        let volume = &record.name;
+        let volume = quote(&record.name);
         Some(format!(
             "if the task must run elsewhere, move the data, which replaces any volume of that name on NODE: \
              skep volume move {volume} --from {name} --to NODE"
@@ -137,7 +138,7 @@ fn relocation_advice(state: &ClusterState, record: &VolumeRecord, node: &Node) -
             "if {name} stays off, lose the writes since the last sync: skep volume failover --from {name}"
         ))
     } else if record.backup.is_some() {
-        let volume = candidates::reference(state, record);
+        let volume = quote(candidates::reference(state, record));
         Some(format!(
             "if {name} is lost for good, lose the writes since the last backup: skep volume choose {volume} backup"
         ))
@@ -177,6 +178,6 @@ pub fn adopt_advice(state: &ClusterState, task: &Task, record: &VolumeRecord) ->
     Some(format!(
         "if {name} has the right data, use that, and give up the data on {}: skep volume choose {} node:{name}",
         record.hostname,
-        candidates::reference(state, record)
+        quote(candidates::reference(state, record))
     ))
 }

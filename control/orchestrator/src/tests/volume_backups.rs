@@ -397,3 +397,25 @@ fn a_stale_repository_is_not_written_back() {
     accept(&mut world, Change::SetBackupRepository(Box::default()));
     assert!(world.apply(write_back()).rejection.is_some());
 }
+
+#[test]
+fn advice_quotes_the_path_of_a_bind_mount() {
+    const PATH: &str = "/srv/my data $(id)";
+    let mut world = world();
+    create(&mut world, "files", &[], |spec| {
+        spec.labels.insert("skep.volume.bind-mounts".into(), PATH.into());
+        spec.task.container.mounts.push(Mount {
+            kind: MountKind::Bind.into(),
+            source: PATH.into(),
+            target: "/data".into(),
+            ..Mount::default()
+        });
+    });
+    world.settle();
+    assert_eq!(tick(&mut world), [(Backup, PATH.to_string())]);
+    report(&mut world, "j1", Failed);
+    let all = issues(&evaluate(&world.state, &Evidence::default()));
+    let advice = String::from_iter(all.iter().map(|issue| issue.finding.advice.to_string()));
+    let expected = "“skep volume backup create '/srv/my data $(id)' --node n1”";
+    assert!(advice.contains(expected), "{advice}");
+}

@@ -6,6 +6,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use skep_model::shell::quote;
 use skep_model::*;
 
 use super::image_name::repository;
@@ -207,12 +208,5 @@ pub fn choose_command(state: &ClusterState, pin: &DirectoryPin, node: &str) -> S
         true => &pin.directory,
         false => &pin.id,
     };
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_.:".contains(c);
-    match reference.chars().all(is_plain) {
-        true => format!("skep volume choose {reference} node:{node}"),
-        false => format!(
-            "skep volume choose '{}' node:{node}",
-            reference.replace('\'', r"'\''")
-        ),
-    }
+    format!("skep volume choose {} node:{node}", quote(reference))
 }

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use http::uri::Authority;
 use serde_json::json;
+use skep_model::shell::{inline, quote};
 use skep_acme::core::dns_challenge::{CLOUDFLARE_API, DnsChallenge, Provider};
 use skep_acme::core::names::{object_name, suffixes};
 use skep_acme::core::tsig::TsigKey;
@@ -125,7 +126,8 @@ pub async fn check_wildcards(wildcards: &[String]) -> anyhow::Result<()> {
         let domain = wildcard.trim_start_matches("*.").to_ascii_lowercase();
         ensure!(
             suffixes(&domain).any(|suffix| rows.iter().any(|row| row.domain == suffix)),
-            "{wildcard} needs a DNS provider: run 'skep gateway dns-challenge set {domain}' first"
+            "{wildcard} needs a DNS provider: run {} first",
+ inline(&format!("skep gateway dns-challenge set {}", quote(&domain)))
         );
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! Formats the output of `skep volume move` and `skep volume job ls`, and estimates how long a move takes.
 
+use skep_model::shell::quote;
 use skep_model::MovePhase;
 use skep_model::api::moves::{MoveRow, Proposal, ProposedMove};
 
@@ -128,7 +129,7 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
         let name = &retained.name;
         lines.push(match name.starts_with('/') {
             true => format!("  kept on {node}: the directory {name}"),
-            false => format!("  kept on {node}: {name} (to remove it: skep volume rm {name})"),
+            false => format!("  kept on {node}: {name} (to remove it: skep volume rm {})", quote(name)),
         });
     }
     lines.extend(

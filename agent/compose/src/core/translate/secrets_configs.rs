@@ -1,6 +1,7 @@
 //! Translates secrets and configs, and a service's references to them.
 
 use anyhow::{Context as _, bail, ensure};
+use skep_model::shell::{inline, quote};
 use skep_model::{
     ContainerSpec, Driver, FileTarget, SecretOrConfigKind, SecretOrConfigReference, SecretOrConfigSpec,
 };
@@ -70,7 +71,8 @@ fn require(cx: &mut Context, kind: SecretOrConfigKind, object: &SecretOrConfig) 
     let name = &object.name;
     if object.external {
         let exists = cx.swarm.secret_or_config(kind, name).is_some();
-        ensure!(exists, "run 'docker {} create {name} FILE' first", kind.as_str());
+        let create = format!("docker {} create {} FILE", kind.as_str(), quote(name));
+ensure!(exists, "run {} first", inline(&create));
         return Ok(());
     }
     // Do not load the same secret or config twice. Its file may be a pipe, which can be read only once.

@@ -1,6 +1,7 @@
 //! Finds the nodes where Compose or the user has created a service's volumes. On any other node, the service
 //! would get new, empty volumes. After the first start, the swarm keeps the service with its data.
 
+use skep_model::shell::{inline, quote};
 use skep_model::api::stack::UnrecordedVolume;
 use skep_model::{STACK_LABEL, ServiceMode, ServiceSpec};
 
@@ -40,7 +41,8 @@ pub fn check_external(cx: &mut Context, name: &str) {
         nodes => format!(" ({nodes} did not respond)"),
     };
     cx.report.error(format!(
-        "external volume {name} was not found on any node{unchecked}. To start without data, run 'docker volume create {name}'"
+        "external volume {name} was not found on any node{unchecked}. To start without data, run {}",
+ inline(&format!("docker volume create {}", quote(name)))
     ));
 }
 

@@ -2,7 +2,10 @@
 //! `plan/volume_moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its
 //! copy, and the tasks start there. When the source comes back, it keeps its newer data under another name.
 
+use std::borrow::Cow;
+
 use skep_model::api::advice::Advice;
+use skep_model::shell::quote;
 use skep_model::*;
 
 use crate::errors::failed_precondition;
@@ -65,17 +68,18 @@ fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a NodeId) -> impl Iterator
     records.filter(move |record| record.node_id == node_id && record.has_data())
 }
 
-/// Returns advice on how to recover a volume of the node, if its host has rejoined with the data.
-fn rejoin_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> {
+/// Returns advice on how to recover a volume of the node, if its host has rejoined with the data. `spell`
+/// writes the volume's name as a word of a command.
+fn rejoin_advice(state: &ClusterState, node_id: &NodeId, spell: fn(&str) -> Cow<'_, str>) -> Option<Advice> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
         let mut text = format!("its host has joined again with the data of {}", record.name);
-        let command = candidates::choose_node_command(state, record, &replica.node_id);
+        let list = format!("skep volume choose {}", spell(candidates::reference(state, record)));
+        let command = format!("{list} node:{}", candidates::node_reference(state, &replica.node_id));
         let missing = candidates::missing_on(&VolumeGroup::for_volume(state, record), &replica.node_id);
         if let Some(missing) = missing.first() {
             text += &format!(", but not of {}", missing.name);
         }
-        let list = candidates::list_command(state, record);
         let advice = Advice::new(format!("{text}; see which data exists"), list);
         Some(advice.or_last_resort(
             "if that host has all data that is left, go on with it",
@@ -107,7 +111,7 @@ fn replacement_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> 
 /// Returns advice for users on how to recover while a node is down.
 pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
     let name = candidates::node_reference(state, node_id);
-    if let Some(advice) = rejoin_advice(state, node_id) {
+    if let Some(advice) = rejoin_advice(state, node_id, quote) {
         return advice;
     }
     let mut replications = needed_standbys(state, node_id).peekable();
@@ -259,7 +263,8 @@ pub fn failed_removal_precondition(state: &ClusterState, node_id: &NodeId) -> Op
             && state.nodes.contains_key(&replication.to)
     })?;
     let name = state.name_of_node(node_id);
-    if let Some(advice) = rejoin_advice(state, node_id) {
+    // `apply` returns this text, so quotes in it need a feature level.
+    if let Some(advice) = rejoin_advice(state, node_id, |name| name.into()) {
         return Some(format!("node {name} has volumes, and {advice}"));
     }
     let standby = state.name_of_node(&replication.to);

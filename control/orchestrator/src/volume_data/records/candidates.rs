@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::shell::quote;
 use skep_model::api::advice::Advice;
 use skep_model::*;
 
@@ -277,7 +278,7 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
         Reason::Split(other) if !state.may_run(&other.node_id) => choice_advice("", group, other, now),
         Reason::Split(other) if state.may_run(&record.node_id) && !record.state().is_unavailable() => {
             let [from, to] = [record, other].map(|record| node_reference(state, &record.node_id));
-            let command = format!("skep volume move {} --from {from} --to {to}", record.name);
+            let command = format!("skep volume move {} --from {from} --to {to}", quote(&record.name));
             Advice::run("skep volume ls").or_last_resort(
                 "if both nodes have the right data, move one volume",
                 format!("its place on {from}"),
@@ -287,14 +288,14 @@ pub fn advice(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: O
         Reason::NoFreeNode => free_node_advice(state, record).or_last_resort(
             "if you cannot do that, share the other volume",
             "the backup",
-            format!("skep volume choose {} empty", reference(state, record)),
+            format!("skep volume choose {} empty", quote(reference(state, record))),
         ),
         Reason::NameInUse(other, free) => {
             let [from, to] = [&other.node_id, free].map(|id| node_reference(state, id));
             Advice::run("skep volume ls").or_last_resort(
                 format!("if its services may run on {to}, move {} there", other.name),
                 format!("its place on {from}"),
-                format!("skep volume move {} --from {from} --to {to}", other.name),
+                format!("skep volume move {} --from {from} --to {to}", quote(&other.name)),
             )
         }
         _ if may_return(state, record, reason) => {
@@ -342,14 +343,14 @@ fn may_return(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> bo
 pub fn choose_node_command(state: &ClusterState, record: &VolumeRecord, node_id: &NodeId) -> String {
     format!(
         "skep volume choose {} node:{}",
-        reference(state, record),
+        quote(reference(state, record)),
         node_reference(state, node_id)
     )
 }
 
 /// Returns the command that lists the volume's candidates, and changes nothing.
 pub fn list_command(state: &ClusterState, record: &VolumeRecord) -> String {
-    format!("skep volume choose {}", reference(state, record))
+    format!("skep volume choose {}", quote(reference(state, record)))
 }
 
 /// Names all candidates after the text `lead`. The command only lists them, because each choice gives up the

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_model::shell::quote;
 use skep_model::*;
 
 use super::group::VolumeGroup;
@@ -105,9 +106,10 @@ fn split_error(state: &ClusterState, record: &VolumeRecord, directory: PinnedDir
     let [from, to] = [&record.node_id, &directory.node.id].map(|id| candidates::node_reference(state, id));
     format!(
         "directory {path} is on {to}, but volume {volume} is on {from}. Choices: see which data exists: {}; or \
-         move the volume, which replaces any volume of that name on {to}: skep volume move {volume} --from {from} \
+         move the volume, which replaces any volume of that name on {to}: skep volume move {} --from {from} \
          --to {to}; or if {from} has the current files of {path}, give up those on {to}: {}",
         candidates::list_command(state, record),
+        quote(volume),
         directory_pins::choose_command(state, directory.pin, from)
     )
 }
