@@ -18,6 +18,10 @@ pub const TESTS: &[Test<Fixture>] = &[
     ),
     slow("hostname_is_scoped_to_its_stack", hostname_is_scoped_to_its_stack),
     slow("off_and_on_keeps_routes_closed", off_and_on_keeps_routes_closed),
+    slow(
+        "a_new_gateway_hides_what_traefik_hid",
+        a_new_gateway_hides_what_traefik_hid,
+    ),
 ];
 
 const CREATE: &str = "service create --detach --no-resolve-image";
@@ -172,10 +176,6 @@ fn off_and_on_keeps_routes_closed(fixture: &Fixture) -> Result<()> {
     swarm::wait_for_removal(&fixture.cluster, "skep-gateway", DEFAULT_TIMEOUT)?;
     ensure!(gateway(2, "on --dry-run")?.contains("the gateway is strict"));
     ensure!(!gateway(2, "on --dry-run --reset")?.contains("the gateway is strict"));
-    // One service with the label suggests that Traefik hid the others.
-    fixture.create("shown", 1, &["traefik.enable=true"], &[])?;
-    ensure!(gateway(1, "on --dry-run --reset")?.contains("the gateway is strict"));
-    fixture.remove(&["shown"])?;
     ensure!(gateway(2, "middleware ls")?.contains("office"));
     gateway(2, "on")?;
     fixture.wait_for("http://hidden/", 404)?;
@@ -184,4 +184,57 @@ fn off_and_on_keeps_routes_closed(fixture: &Fixture) -> Result<()> {
     gateway(1, "on --strict=false")?;
     fixture.wait_for("http://hidden/", 200)?;
     fixture.remove(&["hidden"])
+}
+
+fn a_new_gateway_hides_what_traefik_hid(fixture: &Fixture) -> Result<()> {
+    let checked = check_new_gateway(fixture);
+    let removed = fixture.remove(&["unlisted", "listed", "native"]);
+    fixture.node(1).skep(&words("gateway on --strict=false"))?;
+    fixture.spread(true)?;
+    fixture.wait_until_settled()?;
+    checked.and(removed)
+}
+
+fn check_new_gateway(fixture: &Fixture) -> Result<()> {
+    const LEFT_OUT: &str = "leaves out these routers: unlisted (service unlisted)\n";
+    let gateway = |line: &str| -> Result<String> {
+        let output = fixture.node(1).skep_output(&words(&format!("gateway {line}")))?;
+        Ok(output.ok()? + "\n" + &output.stderr)
+    };
+    for (name, enable) in [("unlisted", None), ("listed", Some("traefik.enable=true"))] {
+        let rule = format!("traefik.http.routers.{name}.rule=Host(`{name}`)");
+        let port = format!("traefik.http.services.{name}.loadbalancer.server.port=80");
+        let labels = Vec::from_iter([rule.as_str(), port.as_str()].into_iter().chain(enable));
+        fixture.create(name, 1, &labels, &[])?;
+    }
+    fixture.create("native", 1, &["skep.http.port=80"], &[])?;
+    // An existing gateway keeps its setting.
+    gateway("on")?;
+    fixture.wait_for("http://unlisted/", 200)?;
+    gateway("off")?;
+    swarm::wait_for_removal(&fixture.cluster, "skep-gateway", DEFAULT_TIMEOUT)?;
+
+    // Skep reads only the image's name and the settings of a running Traefik.
+    fixture.node(1).engine(&words("tag skep-test traefik"))?.ok()?;
+    let options = "--name traefik --constraint node.hostname==node1 --env TRAEFIK_PROVIDERS_SWARM=true";
+    fixture.docker(&words(&format!("{CREATE} {options} traefik")))?;
+    let preview = swarm::wait_for_replicas(fixture.node(1), "traefik", "1/1", DEFAULT_TIMEOUT)
+        .and_then(|_| gateway("on --reset --dry-run"));
+    swarm::remove(&fixture.cluster, &["traefik"])?;
+    fixture.node(1).engine(&words("image rm traefik"))?.ok()?;
+    let preview = preview?;
+    ensure!(preview.contains("name a router: unlisted"), "{preview}");
+
+    for line in ["on --reset --dry-run", "on --reset"] {
+        let output = gateway(line)?;
+        let says_how = output.contains("traefik.enable=true makes a service public");
+        ensure!(output.contains(LEFT_OUT) && says_how, "{line}: {output}");
+    }
+    for (name, status) in [("listed", 200), ("native", 200), ("unlisted", 404)] {
+        fixture.wait_for(&format!("http://{name}/"), status)?;
+    }
+    fixture.docker(&words(
+        "service update --detach --label-add traefik.enable=true unlisted",
+    ))?;
+    fixture.wait_for("http://unlisted/", 200).map(drop)
 }

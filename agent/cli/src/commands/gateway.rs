@@ -160,7 +160,9 @@ async fn on(options: &OnOptions) -> anyhow::Result<()> {
     let (before, after) = preview::reports(config, &settings);
     if options.dry_run {
         say!("{}", routes::format_routes(&after));
-        for warning in preview::warnings(&after) {
+        let is_strict = settings.get(STRICT_LABEL).is_some_and(|value| value == "true");
+        let left_out = preview::left_out(&after).filter(|_| is_strict);
+        for warning in preview::warnings(&after).into_iter().chain(left_out) {
             say!("\n{warning}");
         }
         return Ok(());
