@@ -121,8 +121,11 @@ fn first_orders(inventory: &Inventory) -> BTreeMap<String, Option<String>> {
             .any(|name| by_name.covering(name).next().is_none())
     };
     let orders = inventory.orders.iter().filter(is_first).map(|order| {
-        let error = &order.progress.error;
-        (title(&order.names), (!error.is_empty()).then(|| error.clone()))
+        let error = order.progress.public_error();
+        (
+            title(&order.names),
+            (!error.is_empty()).then(|| error.to_string()),
+        )
     });
     orders.collect()
 }
@@ -141,7 +144,7 @@ fn certificates(inventory: &Inventory) -> BTreeMap<String, Certificate> {
             not_before: parsed.not_before,
             not_after: parsed.not_after,
             is_auto_renewed: stored.acme.is_some(),
-            order_error: order.map(|order| order.progress.error.clone()),
+            order_error: order.map(|order| order.progress.public_error().to_string()),
         };
         (title(&parsed.names), certificate)
     });

@@ -3,17 +3,22 @@
 
 use skep_model::Task;
 use skep_orchestrator::explain;
+use skep_orchestrator::public_errors::with_public_errors;
 use skep_orchestrator::state::{ClusterState, should_run};
 
 use crate::Api;
 use crate::core::name_lookup;
+use crate::core::query::Query;
 use crate::events::now;
 use crate::response::{ApiResult, api_error, ok};
 
 /// Explains the object that `reference` names: a service's name or id, or a task's id, container name or slot
-/// name such as `web.3`.
-pub async fn show(api: &Api, reference: &str) -> ApiResult {
-    let (_, state) = api.fresh_state().await?;
+/// name such as `web.3`. The dashboard sets `skep-hide-values`.
+pub async fn show(api: &Api, reference: &str, query: &Query) -> ApiResult {
+    let (_, mut state) = api.fresh_state().await?;
+    if query.flag("skep-hide-values") {
+        state = with_public_errors(&state).into();
+    }
     let explanations = if let Ok(service) = name_lookup::service(&state, reference) {
         explain::service(&state, service, now())
     } else if let Some(task) = task_in_slot(&state, reference) {

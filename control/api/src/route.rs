@@ -110,7 +110,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         }
         ("POST", ["images", "prune"]) => local_images::prune(api, call).await,
         ("DELETE", ["images", name @ ..]) => local_images::remove(api, &name.join("/"), &query, call).await,
-        ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
+        ("GET", ["skep", "explain", reference]) => explain::show(api, reference, &query).await,
         ("GET", ["skep", "forward", reference]) => port_forward::open(api, reference, &query, call).await,
         ("GET", ["skep", "containers"]) => tasks::containers(api, &query).await,
         ("GET", ["skep", "stats"]) => resource_usage::show(api).await,

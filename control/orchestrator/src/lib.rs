@@ -58,6 +58,7 @@ pub mod network;
 pub mod out_of_memory;
 pub mod placement_labels;
 pub mod plan;
+pub mod public_errors;
 mod response_cache;
 pub mod restore_warning;
 pub mod restored_state;

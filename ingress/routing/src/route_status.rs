@@ -101,7 +101,7 @@ impl Table {
     }
 
     /// Returns the errors for `skep status`, by service. Services that the gateway's settings exclude are
-    /// left out.
+    /// left out. Alerts and the dashboard show these errors, so they omit the values of labels.
     pub fn errors(&self) -> BTreeMap<String, Vec<String>> {
         let mut errors: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut served = BTreeSet::new();
@@ -115,12 +115,16 @@ impl Table {
             served.insert(&router.service);
             if router.state != State::Serves {
                 let error = format!("router {} is {}", router.spec.name, router.state);
+                let error = without_values(&error, &router.spec.middlewares);
                 errors.entry(router.service.clone()).or_default().push(error);
             }
         }
         for problem in self.problems() {
             if problem.severity == Severity::Error && served.contains(&problem.service) {
-                let error = format!("label {}: {}", problem.label, problem.text);
+                let error = without_values(
+                    &format!("label {} is wrong: {}", problem.label, problem.text),
+                    &[],
+                );
                 errors.entry(problem.service.clone()).or_default().push(error);
             }
         }
@@ -176,6 +180,25 @@ impl Table {
         });
         problems.collect()
     }
+}
+
+/// Cuts an error before the first clause that quotes anything but one of `names`. Errors quote values in
+/// backticks. A value may contain backticks too, so nothing after its beginning is safe.
+fn without_values(error: &str, names: &[String]) -> String {
+    let mut rest = error;
+    while let Some((before, quoted)) = rest.split_once('`') {
+        match quoted.split_once('`') {
+            Some((name, after)) if names.iter().any(|known| known == name) => rest = after,
+            _ => {
+                let safe = &error[..error.len() - rest.len() + before.len()];
+                return safe
+                    .rsplit_once(": ")
+                    .map_or(safe, |(clauses, _)| clauses)
+                    .to_string();
+            }
+        }
+    }
+    error.to_string()
 }
 
 fn unorderable_name_problems(hosts: &TlsHosts) -> impl Iterator<Item = Problem> {

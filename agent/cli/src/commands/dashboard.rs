@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::de::IgnoredAny;
-use skep_model::shell::quote;
 use skep_client::escape;
 use skep_client::output::Output;
 use skep_host::{say, say_error};
 use skep_model::api::ui::{SetUi, UiLink, UiStatus};
+use skep_model::shell::quote;
 use tokio::time::{Instant, sleep};
 
 use super::json;
@@ -132,7 +132,7 @@ fn hints(link: &UiLink, options: &LinkOptions) -> String {
     let tunnel = match link.is_local {
         true => format!(
             "\nThe page is served on this host only. To open it elsewhere, first run this there:\n\n    ssh -N -L {port}:{listen} {}\n",
- quote(node)
+            quote(node)
         ),
         false => String::new(),
     };

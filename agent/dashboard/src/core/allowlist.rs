@@ -1,5 +1,6 @@
 //! The allow list of API requests that the dashboard may send. The list deliberately excludes join tokens
-//! (`/swarm`), unlock keys, secrets, `exec` and the files of containers.
+//! (`/swarm`), unlock keys, secrets, `exec` and the files of containers. It also excludes `/tasks` and
+//! `/skep/gateway`, whose errors may repeat hidden values.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -44,18 +45,18 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
         ("GET", ["services" | "tasks", _, "logs"]) => Ok(Action::Forward(target(&format!(
             "skep-hide-attributes=1&{query}"
         )))),
+        ("GET", ["skep", "explain", _]) => Ok(Action::Forward(target("skep-hide-values=1"))),
         // These requests must have no query string. With a label filter, the client could guess the value of
         // a redacted label, and see from the result whether the guess is right.
-        (
-            "GET",
-            ["services" | "tasks" | "nodes" | "networks"]
-            | ["services" | "tasks" | "nodes" | "networks", _]
-            | ["skep", "gateway"],
-        ) if query.is_empty() => Ok(Action::Redact(target(""))),
+        ("GET", ["services" | "nodes" | "networks"] | ["services" | "nodes" | "networks", _])
+            if query.is_empty() =>
+        {
+            Ok(Action::Redact(target("")))
+        }
         (
             "GET",
             ["version"]
-            | ["skep", "cron" | "explain", _]
+            | ["skep", "cron", _]
             | ["skep", "cron" | "stats" | "floating-ips" | "containers"]
             | ["skep", "node", "floating-ips"]
             | ["skep", "flows", "history"]
@@ -103,7 +104,7 @@ fn percent_encode(value: &Value) -> String {
 mod tests {
     use super::*;
 
-    const PRIVATE: [&str; 26] = [
+    const PRIVATE: [&str; 29] = [
         "/",
         "/swarm",
         "/swarm/unlockkey",
@@ -124,6 +125,9 @@ mod tests {
         "/skep/status",
         "/skep/services",
         "/skep/volumes/x",
+        "/skep/gateway",
+        "/tasks",
+        "/tasks/x",
         "/volumes",
         "/v1.41/swarm",
         "/v1.41/services",

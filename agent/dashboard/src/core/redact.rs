@@ -39,7 +39,7 @@ pub fn redact(value: &mut Value) {
                 match name.as_str() {
                     "Env" => redact_env(member),
                     "Options" | "DriverOpts" => redact_strings(member),
-                    "Labels" | "labels" | "settings" => redact_except(&STACK_LABELS, member),
+                    "Labels" => redact_except(&STACK_LABELS, member),
                     "ContainerSpec" => {
                         redact_except(&VISIBLE_CONTAINER_FIELDS, member);
                         redact(member);

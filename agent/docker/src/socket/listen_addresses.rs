@@ -6,9 +6,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde_json::{Map, Value, json};
-use skep_model::shell::single_quoted;
 use skep_host::docker_socket::DEFAULT_SOCKET_PATHS;
 use skep_model::api::advice::Advice;
+use skep_model::shell::single_quoted;
 
 use super::daemon_json::{parse, read, render, replace_or_remove};
 
@@ -118,9 +118,9 @@ impl Hosts {
         // Without a path, the pattern would also match dockerd's other sockets.
         let command = match file.filter(|_| default_host != "unix://") {
             Some(file) => {
-let script = single_quoted(&format!("s|{default_host}|{SYSTEMD_SOCKET}|"));
-format!("sed -i {script} {} && {TAKE_SOCKET}", single_quoted(file))
-}
+                let script = single_quoted(&format!("s|{default_host}|{SYSTEMD_SOCKET}|"));
+                format!("sed -i {script} {} && {TAKE_SOCKET}", single_quoted(file))
+            }
             None => TAKE_SOCKET.to_string(),
         };
         Some((text, Advice::new(explanation, command)))

@@ -7,10 +7,10 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use skep_model::shell::quote;
 use skep_host::core::disk_space::DiskSpace;
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
+use skep_model::shell::quote;
 
 /// The min free disk space. With less, the next image may not fit.
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -217,7 +217,10 @@ fn check_network(facts: &Facts) -> Vec<Finding> {
             "packets from {} are dropped on {interface}: the return route uses another interface, and rp_filter is strict",
             names.join(", ")
         );
-        let remedy = Advice::run(format!("sysctl -w net.ipv4.conf.{}.rp_filter=2", quote(interface)));
+        let remedy = Advice::run(format!(
+            "sysctl -w net.ipv4.conf.{}.rp_filter=2",
+            quote(interface)
+        ));
         found.push(Finding::error(FindingId::RpFilter, text, remedy));
     }
     found

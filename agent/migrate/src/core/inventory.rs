@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skep_model::shell::quote;
 use skep_migrate_common::loss::Loss;
+use skep_model::shell::quote;
 use skep_model::{NodeId, ServiceId, ServiceSpec, TaskId};
 use skep_orchestrator::state::ClusterState;
 
@@ -105,7 +105,11 @@ pub fn note_missing_files(state: &ClusterState, hosts: &Inventories, notes: &mut
             let has_tag =
                 inventory.images.contains(tag) || inventory.images.contains(&format!("{tag}:latest"));
             texts.extend(container.local_image.iter().filter(|_| !has_tag).map(|image| {
-                format!("service {name}: Docker does not find the image on {host}. Run `docker tag {} {}` there", quote(&image.reference), quote(tag))
+                format!(
+                    "service {name}: Docker does not find the image on {host}. Run `docker tag {} {}` there",
+                    quote(&image.reference),
+                    quote(tag)
+                )
             }));
             texts.extend(task.missing_image.iter().map(|image| {
                 format!("service {name}: {host} no longer has the image {image}. A task starts there only if it can pull the image")

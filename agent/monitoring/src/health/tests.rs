@@ -44,7 +44,7 @@ fn reports_expiring_certificate() {
         version: 1,
         spec: SecretOrConfigSpec::default(),
         names: from_title("a.example.com"),
-        progress: Progress::new("https://ca").failed("port 80 is closed", 0, None),
+        progress: Progress::new("https://ca").failed("the program failed, and printed: hunter2", 0, None),
     };
     let inventory = Inventory {
         certificates: vec![
@@ -65,14 +65,14 @@ fn reports_expiring_certificate() {
     assert_eq!(
         expiry_issues(&only(0..3)),
         [
-            "the certificate for a.example.com expires in 5 days, and ordering a new one fails: port 80 is closed",
+            "the certificate for a.example.com expires in 5 days, and ordering a new one fails: the program failed",
             "the certificate for b.example.com has expired"
         ]
     );
     assert!(expiry_issues(&only(3..5)).is_empty(), "there is a newer one");
     assert_eq!(
         expiry_issues(&only(2..3)),
-        ["there is no certificate for a.example.com, and ordering one fails: port 80 is closed"]
+        ["there is no certificate for a.example.com, and ordering one fails: the program failed"]
     );
 }
 

@@ -165,9 +165,10 @@ pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     (containers.collect(), host)
 }
 
-/// Rebuilds the labels of the task's container.
+/// Rebuilds Docker's own labels of the task's container. Any other label may hold a password.
 fn labels(task: &TaskAssignment, node_id: &NodeId) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = task.spec.container.labels.clone().into_iter().collect();
+    labels.retain(|name, _| name.starts_with("com.docker."));
     let system = [
         (label::TASK_ID, task.id.to_string()),
         (label::TASK_NAME, task.name(node_id)),

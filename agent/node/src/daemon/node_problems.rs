@@ -5,7 +5,6 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use skep_model::shell::single_quoted;
 use skep_common::blocking::in_place;
 use skep_common::{chain, checksummed_file};
 use skep_dashboard::controller;
@@ -18,6 +17,7 @@ use skep_manager::state_dir::list_retained;
 use skep_model::api::advice::Advice;
 use skep_model::api::agent_report::{AgentReport, MemberInfo};
 use skep_model::api::finding::{Finding, FindingId};
+use skep_model::shell::single_quoted;
 use skep_network::connectivity::core::messages::data_path_port;
 use skep_network::core::problems::{Problem, retry_advice};
 use skep_network::encryption::core::tunnel;
@@ -150,7 +150,10 @@ fn member_findings(context: &AgentContext, channels: &MemberChannels, outbound: 
         .manager()
         .is_some_and(|manager| manager.is_waiting_for_disk());
     let state_dir = context.state_dir.display();
-    let show_disk = format!("findmnt --output TARGET,SIZE,AVAIL,OPTIONS --target {}", single_quoted(&state_dir.to_string()));
+    let show_disk = format!(
+        "findmnt --output TARGET,SIZE,AVAIL,OPTIONS --target {}",
+        single_quoted(&state_dir.to_string())
+    );
     if let Some(storage) = channels.problem(Component::Storage) {
         let text = match is_waiting_for_disk {
             true => format!("{storage}, so the manager of this node has stopped"),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use skep_model::{Nanos, NodeId, SECOND, ServiceId, Task, Timestamp};
 use skep_orchestrator::crash_loop::{MIN_CRASHES, WINDOW, has_crashed};
+use skep_orchestrator::public_errors::public_error;
 use skep_orchestrator::state::ClusterState;
 
 use super::event::Event;
@@ -56,14 +57,12 @@ impl CrashLoops {
             return None;
         }
         self.reported.insert(version, now);
-        let attributes = [("name", &task.service.name), ("error", &task.status.err)];
+        let attributes = [("name", task.service.name.clone()), ("error", public_error(task))];
         Some(Event {
             kind: "service",
             action: "crash-loop",
             id: task.service_id.to_string(),
-            attributes: attributes
-                .map(|(key, value)| (key.to_string(), value.clone()))
-                .into(),
+            attributes: attributes.map(|(key, value)| (key.to_string(), value)).into(),
             at: now,
         })
     }

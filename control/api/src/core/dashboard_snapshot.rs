@@ -12,6 +12,7 @@ use skep_orchestrator::floating_ip::format_ip;
 use skep_orchestrator::gateway::{is_exposed, is_strict};
 use skep_orchestrator::ipam::Subnets;
 use skep_orchestrator::network::encryption::is_encrypted;
+use skep_orchestrator::public_errors::public_error;
 use skep_orchestrator::state::{
     ClusterState, RecordKey, Records, SlotKey, has_ended, node_name, should_run, slot_key_of,
 };
@@ -315,7 +316,7 @@ fn task(state: &ClusterState, task: &Task) -> dashboard_events::Task {
         state: task.status.state().as_str(),
         desired_state: task.desired_state().as_str(),
         since: to_millis(task.status.timestamp),
-        message: task.status.err.clone(),
+        message: public_error(task),
         image: bare_image(&task.spec.container.image).to_string(),
     }
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use skep_model::shell::quote;
 use skep_model::api::volumes::{InventoryResponse, VolumeList, VolumeRemoved};
+use skep_model::shell::quote;
 use skep_model::volume_inventory::{ALL_VOLUMES, Inventory};
 use skep_model::{Change, ForgetVolume, Node, NodeId, NodeState};
 use skep_orchestrator::state::{ClusterState, node_name};
@@ -199,7 +199,8 @@ impl<'a> NodeClient<'a> {
             [(node, _)] if unreachable.is_empty() || retained == Some(&node.id) => return Ok(*node),
             [_] => format!(
                 "{name} is on {names}, and may be on other nodes too (no response from {}): to remove it from {names}, add --node {}",
-                unreachable.join(", "), quote(&names)
+                unreachable.join(", "),
+                quote(&names)
             ),
             _ => format!(
                 "{name} is on several nodes, each with data of its own: choose one of {names} with --node"

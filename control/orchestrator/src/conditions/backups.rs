@@ -1,9 +1,9 @@
 //! The conditions of volume backups and of their repository. The evidence is the last backup.
 
-use skep_model::shell::{inline, quote};
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::{Finding, FindingId};
+use skep_model::shell::{inline, quote};
 use skep_model::{BackupRepository, Node, SECOND, ServiceSpec, Timestamp, VolumeRecord};
 
 use super::evidence::Evidence;
@@ -92,7 +92,11 @@ fn of_group(
             format_age(now / SECOND - at / SECOND)
         ),
     };
-    let repeat = format!("skep volume backup create {} --node {}", quote(first), node_reference(state, &node.id));
+    let repeat = format!(
+        "skep volume backup create {} --node {}",
+        quote(first),
+        node_reference(state, &node.id)
+    );
     let explanation = format!(
         "fix the cause ('skep volume backup on' changes the place or the key), and repeat it with {}. See the \
          last attempts",

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::shell::quote;
 use skep_model::NodeState;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::{Finding, FindingId};
+use skep_model::shell::quote;
 
 use super::backends::{without_gateway_task, without_task};
 use super::evidence::{Certificate, Evidence};

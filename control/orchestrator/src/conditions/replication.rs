@@ -1,10 +1,10 @@
 //! The conditions of standbys. A standby fails if it is missing or too old, its source is down, its lease
 //! cannot work, or a failover has left newer data behind.
 
-use skep_model::shell::quote;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::{Finding, FindingId};
+use skep_model::shell::quote;
 use skep_model::*;
 
 use super::evidence::Evidence;

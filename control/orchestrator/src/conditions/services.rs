@@ -11,7 +11,7 @@ use super::nodes::is_down;
 use super::slots::{START_PERIOD, Slot, advice, cause, exit_advice, has_open_move, slots, start_deadline};
 use crate::constraint::{NO_NODE, allows_node};
 use crate::crash_loop::{MIN_UPTIME, is_intended_exit, stays_complete};
-use crate::health_check_errors::without_output;
+use crate::public_errors::public_error;
 use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_run, slot_key_of};
 use crate::swarm_summary::{ServiceTasks, members};
 use crate::task_diff::is_up_to_date;
@@ -150,7 +150,7 @@ fn lacks_tasks(
             format!("volume {} is on {}, which is down", record.name, record.hostname),
             recovery_advice(state, &record.node_id),
         ),
-        (None, Some(task)) => (cause(task).to_string(), advice(name, obstacle)),
+        (None, Some(task)) => (cause(task), advice(name, obstacle)),
         (None, None) if now < deadline => return None,
         (None, None) => ("still starting".to_string(), advice(name, None)),
     };
@@ -316,7 +316,8 @@ fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
     let task = served
         .filter_map(Slot::live)
         .find(|task| task.status.state() < TaskState::Running && is_stuck(task))?;
-    let reason = match without_output(&task.status) {
+    let error = public_error(task);
+    let reason = match error.as_str() {
         "" => "a new task is still starting",
         error => error,
     };
@@ -359,7 +360,7 @@ fn update_failed(state: &ClusterState, service_tasks: &ServiceTasks, slots: &[Sl
         }
         _ => return None,
     };
-    let text = match last_task_error(service_tasks).unwrap_or(message) {
+    let text = match last_task_error(service_tasks).as_deref().unwrap_or(message) {
         "" => format!("the update of service {name} {what}"),
         reason => format!("the update of service {name} {what}: {reason}"),
     };
@@ -429,12 +430,12 @@ fn may_roll_back(state: &ClusterState, service_tasks: &ServiceTasks) -> bool {
     !has_older_task && last_try.is_none_or(|task| task.failed_at.is_none())
 }
 
-/// The error of the service's newest failed task, without the output of its health check.
-fn last_task_error<'a>(service_tasks: &ServiceTasks<'a>) -> Option<&'a str> {
+/// The error of the service's newest failed task, without hidden values.
+fn last_task_error(service_tasks: &ServiceTasks) -> Option<String> {
     let tasks = service_tasks.tasks.iter().copied();
     let failed =
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
     // Prefer the error of a task that should still be running.
     let newest = failed.max_by_key(|task| (should_run(task), task.status.timestamp));
-    newest.map(|task| without_output(&task.status))
+    newest.map(public_error)
 }

@@ -6,8 +6,8 @@ use skep_model::api::advice::Advice;
 use skep_model::*;
 
 use crate::crash_loop::{self, is_finished_worker, stays_complete};
-use crate::health_check_errors::without_output;
 use crate::out_of_memory::memory_advice;
+use crate::public_errors::public_error;
 use crate::state::{ClusterState, SlotKey, has_ended, is_assigned, is_completed, should_run, slot_key_of};
 use crate::swarm_summary::ServiceTasks;
 use crate::volume_data::records::placement::DataPlacement;
@@ -159,13 +159,15 @@ pub fn has_open_move(state: &ClusterState, node_id: &NodeId) -> bool {
     moves.any(|volume_move| volume_move.from == *node_id && !volume_move.phase().is_decided())
 }
 
-/// Says why the task does not run. Omits the output of its health check.
-pub fn cause(task: &Task) -> &str {
-    match without_output(&task.status) {
+/// Says why the task does not run. Omits hidden values.
+pub fn cause(task: &Task) -> String {
+    let error = public_error(task);
+    let cause = match error.as_str() {
         "" if task.status.state() == TaskState::Complete => "its last task exited with code 0",
         "" => "its last task failed",
         error => error,
-    }
+    };
+    cause.to_string()
 }
 
 /// The log explains a task that has run, and `skep explain` one that waits for a node. The list of tasks explains

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::shell::inline;
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::Condition;
 use skep_model::api::finding::{Finding, FindingId};
+use skep_model::shell::inline;
 use skep_model::*;
 
 use super::evidence::Evidence;

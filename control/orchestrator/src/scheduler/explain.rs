@@ -118,7 +118,11 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
             let actual = if actual.is_empty() { "nothing" } else { actual };
             let key = text.split(['=', '!']).next().unwrap_or_default().trim();
             let remedy = match key.strip_prefix("node.labels.") {
-                Some(label) => format!("docker node update --label-add {}=VALUE {}", quote(label), quote(name)),
+                Some(label) => format!(
+                    "docker node update --label-add {}=VALUE {}",
+                    quote(label),
+                    quote(name)
+                ),
                 None => format!("docker service update --constraint-rm {} {service}", quote(text)),
             };
             reason(format!("it does not meet {text}: it has {actual} there"), remedy)

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_model::shell::quote;
 use skep_model::kept_labels::KEEP_AFFINITY_LABEL;
+use skep_model::shell::quote;
 use skep_model::*;
 
 use super::filter::Filter;

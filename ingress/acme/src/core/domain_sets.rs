@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::shell::{inline, quote};
 use skep_model::HostResolution;
+use skep_model::shell::{inline, quote};
 use skep_orchestrator::gateway::routes;
 use skep_orchestrator::state::ClusterState;
 use skep_routing::certificate::{Names, covers};
@@ -39,7 +39,8 @@ impl DesiredCertificate {
         let name = self.names.iter().find(|name| dns.find(name).is_none())?;
         match name.strip_prefix("*.") {
             Some(domain) => Some(format!(
-                "a wildcard needs a DNS provider: run {}", inline(&format!("skep gateway dns-challenge set {}", quote(domain)))
+                "a wildcard needs a DNS provider: run {}",
+                inline(&format!("skep gateway dns-challenge set {}", quote(domain)))
             )),
             None => port_error.map(str::to_string),
         }

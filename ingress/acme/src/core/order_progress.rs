@@ -39,7 +39,15 @@ pub struct Progress {
     pub provider_version: Option<u64>,
 }
 
+/// In an error, the output of a user's program follows this text.
+pub const PROGRAM_OUTPUT: &str = ", and printed: ";
+
 impl Progress {
+    /// The error without the output of a DNS provider's program, which may have its credentials.
+    pub fn public_error(&self) -> &str {
+        self.error.split(PROGRAM_OUTPUT).next().unwrap_or_default()
+    }
+
     pub fn new(server: &str) -> Progress {
         Progress {
             server: server.to_string(),

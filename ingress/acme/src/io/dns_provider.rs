@@ -12,6 +12,7 @@ use super::cloudflare::{Cloudflare, CloudflareError};
 use super::rfc2136::{self, UpdateError};
 use crate::core::dns_challenge::Provider;
 use crate::core::dns_record::{DnsRecord, Operation};
+use crate::core::order_progress::PROGRAM_OUTPUT;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_MESSAGE_CHARS: usize = 300;
@@ -33,8 +34,12 @@ enum Cause {
     Update(#[from] UpdateError),
     #[error("the leader cannot run it, and it must exist on every manager")]
     Run(#[source] io::Error),
-    #[error("{message} ({status})")]
-    Exit { status: ExitStatus, message: String },
+    #[error("{command} failed ({status}){printed}")]
+    Exit {
+        command: &'static str,
+        status: ExitStatus,
+        printed: String,
+    },
     #[error("timed out after {} s", TIMEOUT.as_secs())]
     Timeout,
 }
@@ -84,13 +89,14 @@ async fn run_program(path: &Path, operation: Operation, record: &DnsRecord) -> R
     if output.status.success() {
         return Ok(());
     }
-    let mut message = hook::last_line(&output.stderr, MAX_MESSAGE_CHARS);
-    if message.is_empty() {
-        message = format!("{command} failed");
+    let mut printed = hook::last_line(&output.stderr, MAX_MESSAGE_CHARS);
+    if !printed.is_empty() {
+        printed.insert_str(0, PROGRAM_OUTPUT);
     }
     Err(Cause::Exit {
+        command,
         status: output.status,
-        message,
+        printed,
     })
 }
 
@@ -99,6 +105,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::core::order_progress::Progress;
     use crate::error_format::chain;
 
     async fn error_of(provider: Provider) -> String {
@@ -118,6 +125,21 @@ mod tests {
         );
         let error = error_of(program("/nonexistent")).await;
         assert!(error.contains("it must exist on every manager"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn the_public_error_omits_the_output_of_a_program() {
+        let error = error_of(Provider::Program {
+            path: "/bin/cat".into(),
+        })
+        .await;
+        assert!(error.contains(PROGRAM_OUTPUT), "{error}");
+        let progress = Progress::new("https://ca").failed(&error, 0, None);
+        assert!(
+            progress
+                .public_error()
+                .ends_with("present failed (exit status: 1)")
+        );
     }
 
     #[tokio::test(start_paused = true)]

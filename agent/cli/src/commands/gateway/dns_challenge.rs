@@ -9,7 +9,6 @@ use anyhow::{Context, bail, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use http::uri::Authority;
 use serde_json::json;
-use skep_model::shell::{inline, quote};
 use skep_acme::core::dns_challenge::{CLOUDFLARE_API, DnsChallenge, Provider};
 use skep_acme::core::names::{object_name, suffixes};
 use skep_acme::core::tsig::TsigKey;
@@ -17,6 +16,7 @@ use skep_client::output::Output;
 use skep_host::{say, say_error};
 use skep_model::api::certificates::DnsChallengeRow;
 use skep_model::duration;
+use skep_model::shell::{inline, quote};
 use skep_orchestrator::gateway::DNS_CHALLENGE_LABEL;
 use skep_routing::settings::can_be_ordered;
 
@@ -127,7 +127,7 @@ pub async fn check_wildcards(wildcards: &[String]) -> anyhow::Result<()> {
         ensure!(
             suffixes(&domain).any(|suffix| rows.iter().any(|row| row.domain == suffix)),
             "{wildcard} needs a DNS provider: run {} first",
- inline(&format!("skep gateway dns-challenge set {}", quote(&domain)))
+            inline(&format!("skep gateway dns-challenge set {}", quote(&domain)))
         );
     }
     Ok(())

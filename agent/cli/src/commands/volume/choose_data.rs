@@ -1,10 +1,10 @@
 //! `skep volume choose`: shows the candidates for a volume's data, and chooses one.
 
 use anyhow::{Context, bail};
-use skep_model::shell::quote;
 use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::BackupRef;
+use skep_model::shell::quote;
 use skep_orchestrator::volume::data_choice::Choice;
 use skep_volume::api::requests::DescribeVolume;
 use skep_volume::identity::choose_command::{ChooseVolume, VolumeDescription};
@@ -36,7 +36,10 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
             volume.candidates.join("\n  ")
         );
         say!("A choice gives up the other data, also that of a node that is down.");
-        say!("If you know which data is right: skep volume choose {} CANDIDATE", quote(&reference));
+        say!(
+            "If you know which data is right: skep volume choose {} CANDIDATE",
+            quote(&reference)
+        );
         return Ok(());
     };
     let choice = match candidate.split_once(':') {

@@ -1,8 +1,8 @@
 //! Formats the output of `skep volume move` and `skep volume job ls`, and estimates how long a move takes.
 
-use skep_model::shell::quote;
 use skep_model::MovePhase;
 use skep_model::api::moves::{MoveRow, Proposal, ProposedMove};
+use skep_model::shell::quote;
 
 use crate::commands::stats::format_bytes;
 use crate::commands::tables::table;
@@ -129,7 +129,10 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
         let name = &retained.name;
         lines.push(match name.starts_with('/') {
             true => format!("  kept on {node}: the directory {name}"),
-            false => format!("  kept on {node}: {name} (to remove it: skep volume rm {})", quote(name)),
+            false => format!(
+                "  kept on {node}: {name} (to remove it: skep volume rm {})",
+                quote(name)
+            ),
         });
     }
     lines.extend(

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
-use skep_model::shell::{inline, quote};
 use skep_client::docker_api;
 use skep_model::policy::{ISOLATE_LABEL, PROXY_LABEL};
+use skep_model::shell::{inline, quote};
 use skep_model::*;
 
 use super::context::Context;
@@ -102,9 +102,9 @@ fn require(cx: &mut Context, network: &project::Network) -> anyhow::Result<()> {
             }
         },
         (None, true) => {
- let create = format!("docker network create --driver overlay {}", quote(name));
- bail!("run {} first", inline(&create))
-}
+            let create = format!("docker network create --driver overlay {}", quote(name));
+            bail!("run {} first", inline(&create))
+        }
         (None, false) => {
             let request = request(cx, network)?;
             if !cx.stack.new_networks.iter().any(|new| new.name == *name) {
@@ -194,9 +194,9 @@ fn check_isolation(found: &docker_api::Network, labels: &Labels) -> anyhow::Resu
         None => String::new(),
         Some(names) if names.is_empty() => " --no-proxy".to_string(),
         Some(names) => {
- let names = Vec::from_iter(names.iter().map(|name| quote(name)));
- format!(" --no-proxy --proxy {}", names.join(" --proxy "))
-}
+            let names = Vec::from_iter(names.iter().map(|name| quote(name)));
+            format!(" --no-proxy --proxy {}", names.join(" --proxy "))
+        }
     };
     let name = &found.name;
     let command = match mode {
@@ -204,7 +204,10 @@ fn check_isolation(found: &docker_api::Network, labels: &Labels) -> anyhow::Resu
         "audit" => format!("skep net isolate on {name} --audit{options}"),
         _ => format!("skep net isolate on {name}{options}"),
     };
-    bail!("{name} exists, and its isolation differs from the file. Run {}", inline(&command))
+    bail!(
+        "{name} exists, and its isolation differs from the file. Run {}",
+        inline(&command)
+    )
 }
 
 fn proxies(labels: &Labels) -> Option<BTreeSet<&str>> {

@@ -72,7 +72,7 @@ fn require(cx: &mut Context, kind: SecretOrConfigKind, object: &SecretOrConfig) 
     if object.external {
         let exists = cx.swarm.secret_or_config(kind, name).is_some();
         let create = format!("docker {} create {} FILE", kind.as_str(), quote(name));
-ensure!(exists, "run {} first", inline(&create));
+        ensure!(exists, "run {} first", inline(&create));
         return Ok(());
     }
     // Do not load the same secret or config twice. Its file may be a pipe, which can be read only once.

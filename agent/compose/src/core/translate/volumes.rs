@@ -1,8 +1,8 @@
 //! Finds the nodes where Compose or the user has created a service's volumes. On any other node, the service
 //! would get new, empty volumes. After the first start, the swarm keeps the service with its data.
 
-use skep_model::shell::{inline, quote};
 use skep_model::api::stack::UnrecordedVolume;
+use skep_model::shell::{inline, quote};
 use skep_model::{STACK_LABEL, ServiceMode, ServiceSpec};
 
 use super::context::{Context, pinned_node};
@@ -42,7 +42,7 @@ pub fn check_external(cx: &mut Context, name: &str) {
     };
     cx.report.error(format!(
         "external volume {name} was not found on any node{unchecked}. To start without data, run {}",
- inline(&format!("docker volume create {}", quote(name)))
+        inline(&format!("docker volume create {}", quote(name)))
     ));
 }
 

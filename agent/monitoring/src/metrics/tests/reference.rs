@@ -26,7 +26,7 @@ const ENDPOINTS: [(&str, &str, &str); 3] = [
     (
         "cadvisor.txt",
         "/metrics/cadvisor",
-        "Every node reports these for existing cAdvisor and node exporter dashboards.",
+        "Every node reports these for existing cAdvisor and node exporter dashboards. Of a container's labels, only those that begin with `com.docker.` are exported.",
     ),
 ];
 

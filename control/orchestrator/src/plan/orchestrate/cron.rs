@@ -10,9 +10,9 @@ use super::jobs::{self, JobRun, Progress};
 use crate::constraint::NO_NODE;
 use crate::cron::{self, Settings};
 use crate::cron_schedule::DueTimes;
-use crate::health_check_errors::without_output;
 use crate::plan::restart;
 use crate::plan::round::{Round, Slots};
+use crate::public_errors::public_error;
 use crate::state::*;
 
 pub fn reconcile<'a>(
@@ -80,7 +80,7 @@ fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunServ
     let (state, message) = match progress.failed.as_slice() {
         [] if progress.has_no_node => (RunState::Failed, NO_NODE.to_string()),
         [] => (RunState::Complete, String::new()),
-        [task] => (RunState::Failed, failure_reason(task).to_string()),
+        [task] => (RunState::Failed, failure_reason(task)),
         [first, ..] => {
             let count = progress.failed.len();
             (
@@ -98,10 +98,10 @@ fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunServ
     }
 }
 
-fn failure_reason(task: &Task) -> &str {
-    match without_output(&task.status) {
-        "" => "its node was lost",
-        err => err,
+fn failure_reason(task: &Task) -> String {
+    match public_error(task) {
+        error if error.is_empty() => "its node was lost".to_string(),
+        error => error,
     }
 }
 

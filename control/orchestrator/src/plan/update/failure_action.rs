@@ -4,8 +4,8 @@
 
 use skep_model::*;
 
-use crate::health_check_errors::without_output;
 use crate::plan::round::Round;
+use crate::public_errors::public_error;
 use crate::state::slot_key_of;
 use crate::update_settings;
 
@@ -82,7 +82,8 @@ pub fn stop(
             round.wake_at(until);
             continue;
         }
-        let reason = match without_output(&task.status) {
+        let error = public_error(task);
+        let reason = match error.as_str() {
             "" => task.status.message.as_str(),
             error => error,
         };

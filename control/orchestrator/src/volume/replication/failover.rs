@@ -74,8 +74,14 @@ fn rejoin_advice(state: &ClusterState, node_id: &NodeId, spell: fn(&str) -> Cow<
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
         let mut text = format!("its host has joined again with the data of {}", record.name);
-        let list = format!("skep volume choose {}", spell(candidates::reference(state, record)));
-        let command = format!("{list} node:{}", candidates::node_reference(state, &replica.node_id));
+        let list = format!(
+            "skep volume choose {}",
+            spell(candidates::reference(state, record))
+        );
+        let command = format!(
+            "{list} node:{}",
+            candidates::node_reference(state, &replica.node_id)
+        );
         let missing = candidates::missing_on(&VolumeGroup::for_volume(state, record), &replica.node_id);
         if let Some(missing) = missing.first() {
             text += &format!(", but not of {}", missing.name);

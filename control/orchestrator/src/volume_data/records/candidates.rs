@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_model::shell::quote;
 use skep_model::api::advice::Advice;
+use skep_model::shell::quote;
 use skep_model::*;
 
 use super::group::VolumeGroup;

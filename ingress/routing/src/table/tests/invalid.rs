@@ -60,3 +60,25 @@ fn an_invalid_router_closes_no_more_than_necessary() {
     );
     assert_eq!(statuses("", &[rule, "middlewares=lan"]), [503, 503, 200, 200]);
 }
+
+#[test]
+fn errors_for_the_status_omit_the_values_of_labels() {
+    for (label, expected) in [
+        (
+            "middlewares.m.forwardauth.address=htp://me:hunter2@auth",
+            "router g is closed: its middleware `m` is wrong",
+        ),
+        (
+            "middlewares.m.headers.customrequestheaders.x=a`: `hunter2\u{7}",
+            "router g is closed: its middleware `m` is wrong",
+        ),
+        (
+            "middlewares.other.compress=true",
+            "router g is closed: there is no middleware `m`",
+        ),
+    ] {
+        let errors = table(&[], vec![web("g", &["routers.g.middlewares=m", label])]).errors();
+        assert_eq!(errors["g"][0], expected);
+        assert!(!errors["g"].concat().contains("hunter2"), "{errors:?}");
+    }
+}
