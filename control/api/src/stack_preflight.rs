@@ -100,7 +100,7 @@ fn apply_service(api: &Api, state: &mut ClusterState, mut spec: ServiceSpec) -> 
         .is_some_and(|old| mode_of(&old.spec) != mode_of(&spec))
     {
         let text = format!(
-            "its mode cannot change to {}: run 'docker service rm {}' first. Its anonymous volumes then start empty",
+            "its mode cannot change to {}: run 'docker service rm {}' first. Its anonymous volumes then start empty, but not an empty VOLUME below a named volume",
             mode_of(&spec),
             spec.name
         );
