@@ -116,7 +116,12 @@ fn run(row: &Row, is_skep: bool) -> Result<()> {
     swarm::form(&cluster)?;
     let node = cluster.node(1);
     let words = |line: &'static str| Vec::from_iter(line.split(' '));
-    node.docker_ok(&words("network create --driver overlay --attachable app"))?;
+    // With IPv6 on the bridge, Skep serves IPv6 clients only if the container has an IPv6 address.
+    let ipv6 = match is_skep && row.gwbridge.contains("--ipv6") {
+        true => words("--ipv6"),
+        false => Vec::new(),
+    };
+    node.docker_ok(&[words("network create --driver overlay --attachable app"), ipv6].concat())?;
     let options =
         "--no-resolve-image --network app --endpoint-mode dnsrr --publish mode=host,published=8081,target=80";
     // With IPv6 on the bridge, Swarm needs a server that listens for IPv6.

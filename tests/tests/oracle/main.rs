@@ -4,10 +4,12 @@
 //! `resolver.rs` the forwarding of DNS queries, and `host_configurations.rs` the effect of an administrator's
 //! rules. `partial_faults.rs` breaks nodes in part. `gwbridge.rs` checks that Skep restores the bridge that
 //! Swarm needs. `volume_setups.rs` runs ordinary stacks with volumes. `docker_settings.rs` compares the settings
-//! that close host ports, and `generated_updates.rs` how updates end.
+//! that close host ports, and `generated_updates.rs` how updates end. `client_addresses.rs` compares how IPv6 clients
+//! appear at host ports, and `interfaces.rs` what depends on a container's interface.
 //!
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
+mod client_addresses;
 mod compare;
 mod container_probes;
 mod docker_settings;
@@ -258,6 +260,7 @@ fn main() -> ExitCode {
         suite::run_without_fixture(volume_setups::TESTS),
         suite::run_without_fixture(host_configurations::TESTS),
         suite::run_without_fixture(docker_settings::TESTS),
+        suite::run_without_fixture(client_addresses::TESTS),
         suite::run_without_fixture(interfaces::TESTS),
         suite::run_without_fixture(gwbridge::TESTS),
         suite::run_without_fixture(partial_faults::TESTS),

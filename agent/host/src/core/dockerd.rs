@@ -19,6 +19,8 @@ pub struct Settings {
     pub lacks_iptables: bool,
     /// `ip6tables=false`, with the iptables backend.
     pub lacks_ip6tables: bool,
+    /// `ip6tables=true`, which is the default only from Engine 27 on.
+    pub requests_ip6tables: bool,
     /// `userland-proxy=false`.
     pub lacks_proxy: bool,
     /// `ip-forward=false`.
@@ -70,6 +72,8 @@ impl Settings {
             values.map(str::to_string).collect()
         };
         let uses_iptables = !list("firewall-backend", "firewall-backend").contains(&"nftables".to_string());
+        let names_ip6tables =
+            file["ip6tables"] == true || command.0.iter().any(|word| word.starts_with("--ip6tables"));
         let stored = file["default-network-opts"]["bridge"]
             .as_object()
             .into_iter()
@@ -80,6 +84,7 @@ impl Settings {
             is_incomplete,
             lacks_iptables: uses_iptables && is_off("iptables"),
             lacks_ip6tables: uses_iptables && is_off("ip6tables"),
+            requests_ip6tables: names_ip6tables && !is_off("ip6tables"),
             lacks_proxy: is_off("userland-proxy"),
             leaves_forwarding: is_off("ip-forward"),
             dns: Vec::from_iter(
@@ -113,6 +118,7 @@ mod tests {
         for (flags, json) in [
             ("--iptables=false", r#"{"iptables": false}"#),
             ("--ip6tables --ip6tables=0", r#"{"ip6tables": false}"#),
+            ("--ip6tables", r#"{"ip6tables": true}"#),
             ("--userland-proxy=False", r#"{"userland-proxy": false}"#),
             ("--ip-forward=f", r#"{"ip-forward": false}"#),
             ("--dns ::1 --dns=::2,::3", r#"{"dns": ["::1", "::2", "::3"]}"#),

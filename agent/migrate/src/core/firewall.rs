@@ -13,10 +13,11 @@ use serde::{Deserialize, Serialize};
 use skep_host::core::iptables::GATEWAY_BRIDGE;
 use skep_host::core::iptables::Listing;
 use skep_migrate_common::allow_rule::AllowRule;
-use skep_model::{PublishMode, allow_list, ingress_ipv6};
+use skep_model::{IpamConfig, PublishMode, Service, allow_list, ingress_ipv6};
 use skep_network::firewall::core::foreign_rules;
 use skep_network::has_refusing_rules;
-use skep_orchestrator::state::networks_of;
+use skep_orchestrator::network::ingress_ipv6::is_enabled as accepts_ipv6;
+use skep_orchestrator::state::{ClusterState, networks_of};
 
 use super::swarmkit::{OldService, OldSwarm};
 
@@ -57,9 +58,21 @@ impl HostRules {
 
     /// From 29.8, Docker's proxy relays IPv6 clients to the routing mesh.
     fn serves_mesh_by_ipv6(&self, old: &OldSwarm) -> bool {
-        let mut nodes = old.nodes.iter().filter_map(|node| node.description.as_ref());
+        self.has_global_ipv6() && self.has_engine(old, (29, 8))
+    }
+
+    /// Whether Docker forwards the IPv6 clients of host ports with their own address. From Engine 29 on, its rules
+    /// for that may be in nftables.
+    fn shows_ipv6_clients(&self, old: &OldSwarm) -> bool {
+        let has_rules = |saved: &String| saved.lines().any(|line| line.starts_with(":DOCKER "));
         self.has_global_ipv6()
-            && nodes.any(|node| node.hostname == self.host && release(&node.engine_version) >= Some((29, 8)))
+            && !gwbridge_subnets(&self.routes_v6).is_empty()
+            && (self.filter_v6.iter().any(has_rules) || self.has_engine(old, (29, 0)))
+    }
+
+    fn has_engine(&self, old: &OldSwarm, oldest: (u32, u32)) -> bool {
+        let mut nodes = old.nodes.iter().filter_map(|node| node.description.as_ref());
+        nodes.any(|node| node.hostname == self.host && release(&node.engine_version) >= Some(oldest))
     }
 }
 
@@ -175,6 +188,40 @@ fn ipv6_losses(
     losses
 }
 
+/// Returns a note for each service whose host ports will refuse IPv6 clients, because its tasks have no IPv6
+/// address (`agent/network/src/host_ports/core/client_addresses.rs`). `state` is the translation of `old`.
+pub fn closed_host_ports(old: &OldSwarm, state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
+    let showing = host_names(hosts, |host| host.shows_ipv6_clients(old));
+    let is_closed = |service: &Service| {
+        let publishes = |mode: PublishMode| service.ports.iter().any(|port| port.publish_mode() == mode);
+        let networks = networks_of(&service.spec)
+            .iter()
+            .filter_map(|own| state.networks.get(&own.target));
+        let networks = Vec::from_iter(networks.filter(|network| !network.spec.internal));
+        let in_mesh = publishes(PublishMode::Ingress);
+        // Docker itself publishes the ports of a task on a node-local network.
+        let is_skeps =
+            (in_mesh || !networks.is_empty()) && !networks.iter().any(|network| network.spec.is_node_local());
+        let has_ipv6 = networks
+            .iter()
+            .any(|network| network.ipam.iter().any(IpamConfig::is_ipv6))
+            || in_mesh && accepts_ipv6(state, service);
+        publishes(PublishMode::Host) && is_skeps && !has_ipv6
+    };
+    let services = state
+        .services
+        .values()
+        .filter(|service| !showing.is_empty() && is_closed(service));
+    let notes = services.map(|service| {
+        format!(
+            "service {}: its host ports will refuse IPv6 clients on {showing}, because its tasks get no IPv6 \
+             address on {GATEWAY_BRIDGE}. To serve them, add the service to an overlay network that has IPv6",
+            service.spec.name
+        )
+    });
+    notes.collect()
+}
+
 fn host_names(hosts: &[HostRules], matches: impl Fn(&HostRules) -> bool) -> String {
     let names = hosts
         .iter()
@@ -254,6 +301,42 @@ mod tests {
                 "{version} {address}"
             );
         }
+    }
+
+    #[test]
+    fn host_ports_of_tasks_without_ipv6_close_only_where_swarm_shows_the_clients() {
+        const BRIDGE: &str = "fd00:18::/64 dev docker_gwbridge proto kernel\n";
+        const ADDRESS: &str = "local 2001:db8::1 dev eth0 table local proto kernel\n";
+        let count = |routes: &[&str], chain: &str, mode, subnet: &str| {
+            let old = swarm("28.5.2", mode);
+            let mut network = Network::default();
+            network.ipam.push(IpamConfig {
+                subnet: subnet.into(),
+                ..IpamConfig::default()
+            });
+            let service = Service {
+                spec: old.services[0].spec.clone(),
+                ports: old.services[0].ports.clone(),
+                ..Service::default()
+            };
+            let mut state = ClusterState::default();
+            state.networks.insert(network.id.clone(), network.into());
+            state.services.insert(service.id.clone(), service.into());
+            let host = HostRules {
+                host: "one".into(),
+                routes_v6: routes.concat(),
+                filter_v6: Some(format!("*filter\n:{chain} - [0:0]")),
+                ..HostRules::default()
+            };
+            closed_host_ports(&old, &state, &[host]).len()
+        };
+        let (both, host, ipv4) = ([BRIDGE, ADDRESS], PublishMode::Host, "10.0.1.0/24");
+        assert_eq!(count(&both, "DOCKER", host, ipv4), 1);
+        assert_eq!(count(&both, "DOCKER", host, "fd00:1::/64"), 0);
+        assert_eq!(count(&both, "DOCKER", PublishMode::Ingress, ipv4), 0);
+        assert_eq!(count(&both, "DOCKER-USER", host, ipv4), 0);
+        assert_eq!(count(&[BRIDGE], "DOCKER", host, ipv4), 0);
+        assert_eq!(count(&[ADDRESS], "DOCKER", host, ipv4), 0);
     }
 
     #[test]

@@ -144,6 +144,9 @@ fn build(old: &OldSwarm, options: &TranslateOptions) -> Result<Translation, Tran
     let differences = network_differences::differences(&builder.state, &options.firewalls);
     builder.notes.differences.extend(differences);
     ufw::note_closed_ports(&builder.state, &options.firewalls, &mut builder.notes);
+    for note in firewall::closed_host_ports(old, &builder.state, &options.firewalls) {
+        builder.notes.add_loss(Loss::Ports, note);
+    }
     let backup = Backup {
         created_at: old.last_changed_at,
         node_id: options.node_id.clone(),

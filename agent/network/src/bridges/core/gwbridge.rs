@@ -39,6 +39,9 @@ pub struct Bridges {
     /// Whether the Engine forwards the connections of bridge networks to host ports, instead of leaving them to
     /// docker-proxy. Engine 29 does (moby commit 1ad9599da7).
     pub forwards_bridges: bool,
+    /// Whether the Engine is new enough for IPv6 firewall rules by default, or is asked for them. `None` until the
+    /// Engine has responded.
+    pub enables_ip6tables: Option<bool>,
     /// The settings with which dockerd has last started.
     pub dockerd: Settings,
     /// Identifies that dockerd, so that a new agent does not apply a file that Docker has not read.

@@ -13,6 +13,8 @@ use crate::core::problems::Problem;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Closure {
     Ufw,
+    /// See `host_ports/core/client_addresses.rs`.
+    ProxiedIpv6,
 }
 
 impl Closure {
@@ -20,6 +22,7 @@ impl Closure {
     fn name(self) -> &'static str {
         match self {
             Closure::Ufw => "ufw",
+            Closure::ProxiedIpv6 => "proxied-ipv6",
         }
     }
 
@@ -27,6 +30,9 @@ impl Closure {
     fn effect(self) -> &'static str {
         match self {
             Closure::Ufw => "a rule of ufw refuses some or all of its clients",
+            Closure::ProxiedIpv6 => {
+                "its container may see IPv6 clients with a private address. Once you confirm, they are refused if it has no IPv6 address, and otherwise keep their own and bypass INPUT"
+            }
         }
     }
 

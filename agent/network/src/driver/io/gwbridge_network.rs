@@ -25,12 +25,16 @@ pub async fn ensure(engine: &Engine, info: &EngineInfo, driver: &Driver) -> Resu
     let network = engine.gwbridge().await?;
     let foreign = network.as_ref().and_then(|network| network.spec.clone());
     let original = (foreign.filter(|spec| !spec.is_own())).or(driver.replaced_gwbridge().await);
+    let release = engine_version::parse(&info.description.engine_version);
+    // The stored settings lack the option if an older agent has read them.
+    let enables_ip6tables =
+        release.is_none_or(|release| release >= (27, 0, 0)) || dockerd::settings()?.requests_ip6tables;
     driver
         .update_bridges(|bridges| {
             bridges.ports = network.as_ref().map_or(bridges.ports, |network| network.ports);
             bridges.has_icc = original.as_ref().is_some_and(GwbridgeSpec::has_icc);
-            bridges.forwards_bridges =
-                engine_version::parse(&info.description.engine_version) >= Some((29, 0, 0));
+            bridges.forwards_bridges = release >= Some((29, 0, 0));
+            bridges.enables_ip6tables = Some(enables_ip6tables || bridges.dockerd.requests_ip6tables);
         })
         .await?;
     let (engine_id, spec) = match network {

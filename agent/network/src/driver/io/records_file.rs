@@ -103,6 +103,7 @@ fn persistent_part(records: &DriverRecords) -> DriverRecords {
         // Docker starts the containers that have a restart policy before it serves its API.
         bridges: Bridges {
             ports: records.bridges.ports,
+            enables_ip6tables: records.bridges.enables_ip6tables,
             ..Bridges::default()
         },
         ..DriverRecords::default()

@@ -1,7 +1,7 @@
 //! Chooses the host ports whose IPv6 clients the firewall forwards, so that the container sees their address.
 //! The container must have an IPv6 route to the outside, and listen for IPv6. The host must not filter IPv6
 //! input (`firewall/core/input_filter.rs`). In all other cases, `io/proxy.rs` connects the clients to the
-//! container's IPv4 address, as docker-proxy does.
+//! container's IPv4 address, as docker-proxy does. `client_addresses.rs` has the exception.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -60,7 +60,8 @@ pub fn forwards(
         .collect()
 }
 
-fn external_records(local: &ConnectedEndpoint) -> impl Iterator<Item = PortRecord> {
+/// Returns the endpoint's host ports that outside clients reach by IPv6.
+pub fn external_records(local: &ConnectedEndpoint) -> impl Iterator<Item = PortRecord> {
     let records = local.ports.iter().copied();
     records.filter(|record| record.host_ip.is_ipv6() && !record.host_ip.is_loopback())
 }

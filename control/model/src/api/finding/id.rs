@@ -58,7 +58,7 @@ finding_ids! {
         DockerVersion = "docker-version": "The Engine is older than 20.10, or is one of 29.0.0 to 29.0.2, which crash with network plugins. A node with one of those three gets no new tasks.",
         DockerSwarm = "docker-swarm": "The Engine is in Swarm mode. [Migrate](../guides/migrate-from-swarm.md). **`docker swarm leave` on the last manager deletes all services, configs and secrets.**",
         DockerDataRoot = "docker-data-root": "Docker was restarted with a new data root, and tasks still write to their volumes in the old one. [Stop Docker](../guides/upgrade.md#stop-docker), copy these volumes again, and start it.",
-        DockerSettings = "docker-settings": "`daemon.json` was already damaged when the agent first read it. Host ports stay closed until you correct the file, because [its settings](docker-settings.md) may restrict them.",
+        DockerSettings = "docker-settings": "`daemon.json` was already damaged when the agent first read it. Host ports stay closed until you correct the file, because [its settings](docker-settings.md) may restrict them. Or a host port [refuses IPv6 clients](../guides/ipv6.md#host-ports), because its container has no IPv6 address.",
         DockerLiveRestore = "docker-live-restore": "A restart of Docker would stop all containers. See [Upgrade Docker](../guides/upgrade.md#upgrade-docker).",
         DockerStorage = "docker-storage": "Docker uses the storage driver `vfs`, `native` or `devicemapper`.",
         DockerMemory = "docker-memory": "The kernel cannot limit memory, so `--limit-memory` has no effect.",

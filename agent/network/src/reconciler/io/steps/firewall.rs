@@ -4,11 +4,13 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::in_force;
 use crate::access::core::{allow_lists, bridge_clients, confined_bridges};
+use crate::closures::core::spared::Closure;
 use crate::core::interface_names::InterfaceNames;
 use crate::core::ports::published_ports;
 use crate::firewall::core::ruleset::{self, FirewallInputs};
 use crate::firewall::core::{confined_host_ports, docker_user, nft_events, stale_flows, ufw};
 use crate::firewall::io::nftables;
+use crate::host_ports::core::client_addresses::DirectPorts;
 use crate::host_ports::core::docker_settings::{Access, Restrictions, forwarded_clients};
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
@@ -38,9 +40,17 @@ impl NetworkReconciler {
         run.problems.extend(restrictions.problems(&host_ports));
         run.problems
             .extend(user_rules.problem(&restrictions.bridges.residents));
-        let mut ipv6_forwards = self.features.ipv6_servers.sync(locals, routed_ipv6);
+        let ipv6_servers = self.features.ipv6_servers.sync(locals, routed_ipv6);
+        let mut ipv6_forwards = ipv6_servers.clone();
         ipv6_forwards.retain(|forward| restrictions.access(&forward.record) == Access::Forwarded);
         ipv6_forwards.retain(|_| !user_rules.input.ipv6);
+        let mut direct_ports = DirectPorts::new(&restrictions, locals, routed_ipv6);
+        if let Some(ports) = direct_ports.reachable() {
+            let closures = &mut self.features.closures;
+            direct_ports.exclude(&closures.spare(Closure::ProxiedIpv6, &ports, &mut run.problems));
+        }
+        direct_ports.forward(&ipv6_servers, &mut ipv6_forwards);
+        run.problems.extend(direct_ports.problems());
         let ipv6_ports = ipv6_hairpin::ports(tables, routed_ipv6);
         let links = values.snapshot.read(run).links.iter();
         let names = InterfaceNames(links.map(|link| (link.index, link.name.clone())).collect());
@@ -61,6 +71,7 @@ impl NetworkReconciler {
                 + &source_port_remap::chains(tables, &names)
                 + &host_ports_ipv6::chain(&ipv6_forwards, tables, &names)
                 + &restrictions.chain(&host_ports)
+                + &direct_ports.chain(&names)
                 + &ipv6_hairpin::chains(&ipv6_ports, tables),
             names,
         };
