@@ -94,7 +94,7 @@ pub fn slot_name(task: &TaskAssignment) -> String {
 /// Returns the slots that are meant to run on this node.
 pub fn live_slots(assignments: &Assignments) -> Vec<String> {
     let tasks = assignments.tasks.values().filter(|task| !task.should_stop());
-    tasks.map(|task| slot_name(task)).collect()
+    tasks.map(slot_name).collect()
 }
 
 /// Returns the slot that an existing entry stands for.
