@@ -16,6 +16,7 @@ mod docker_socket;
 mod doctor;
 mod everyday_use;
 mod faults;
+mod hidden_values;
 mod migrate_port_forwarding;
 mod migrate_rescue;
 mod migrate_running_tasks;
@@ -84,6 +85,7 @@ fn main() -> ExitCode {
                 baseline::TESTS,
                 cached_images::TESTS,
                 doctor::ON_OWN_NODE,
+                hidden_values::TESTS,
                 node_lifecycle::TESTS,
                 migrate_rescue::TESTS,
                 migrate_running_tasks::TESTS,
