@@ -9,6 +9,8 @@ pub mod alerts;
 mod data_sources;
 pub mod health;
 pub mod metrics;
+#[cfg(test)]
+mod shell_tests;
 pub mod stats;
 
 pub use data_sources::{DataRoot, HostContext, NodeContext};

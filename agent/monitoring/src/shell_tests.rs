@@ -1,4 +1,5 @@
-//! Compares the quoting of suggested commands with real shells, on generated words.
+//! Compares the quoting of suggested commands with real shells, on generated words. The test is in this crate, because
+//! `skep-model` may start no process.
 
 use std::process::Command;
 
