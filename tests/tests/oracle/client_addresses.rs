@@ -82,8 +82,9 @@ fn other_clients_are_served(cluster: &Cluster) -> Result<()> {
     )?;
     docker(node, "network create --ipv6 --subnet fd00:19::/64 local")?;
     let from_container = |network: &str| {
+        // The last request counts, because a container may get its IPv6 default route just after its start.
         let get = format!(
-            "run --rm --network {network} skep-test skep-testbox get {}",
+            "run --rm --network {network} skep-test skep-testbox get {} --count 3 --interval-ms 1000",
             url(NODE, IPV4_NETWORK)
         );
         node.docker(&Vec::from_iter(get.split(' ')))
