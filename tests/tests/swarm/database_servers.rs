@@ -146,8 +146,11 @@ impl Scene<'_> {
     /// so far, of which there were at least `containers`.
     fn check(&self, containers: usize) -> Result<()> {
         let ((id, confirmed), _) = until("one server", TIMEOUT, || {
-            let id = self.docker("ps --quiet --filter ancestor=databases")?;
-            ensure!(id.lines().count() == 1, "running: {id}");
+            // The filter `ancestor` would miss a task that runs an earlier import of the same files.
+            let all = self.docker("ps --format {{.ID}},{{.Image}}")?;
+            let servers = Vec::from_iter(all.lines().filter(|line| line.contains("databases")));
+            ensure!(servers.len() == 1, "running: {all}");
+            let id = servers[0].split(',').next().unwrap_or_default().to_string();
             let confirmed = self.docker(&format!("exec {id} cat /data/counter/confirmed"))?;
             Ok(confirmed.contains(&id).then_some((id, confirmed)))
         })?;
