@@ -179,7 +179,7 @@ impl Host {
         self.with_rules(&rules, || {
             self.expect(INTERNET, &PORTS, DROPPED)?;
             self.expect(LAN, &PORTS, SERVED)?;
-            // The same holds while the routing mesh passes the whole firewall.
+            // The rules of ufw also apply while the routing mesh passes the whole firewall.
             self.sh("iptables -I DOCKER-USER -s 192.168.50.250 -p udp -j REJECT")?;
             self.expect_request(&format!("udp {LAN}:8080"), REFUSED)?;
             self.expect(INTERNET, &PORTS, DROPPED)?;

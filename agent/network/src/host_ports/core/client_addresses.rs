@@ -1,8 +1,8 @@
 //! Keeps outside IPv6 clients from the proxy if `docker_gwbridge` has IPv6. Swarm then shows them to the container
 //! with their own address. The proxy would give them a private one, which a mail server, for example, trusts.
 //!
-//! As in Swarm, the firewall forwards these clients past `INPUT`, whether or not the container listens for IPv6. If
-//! the container has no IPv6 address, they are refused.
+//! As in Swarm, the firewall forwards outside IPv6 clients past `INPUT`, whether or not the container listens for IPv6.
+//! If the container has no IPv6 address, the firewall refuses them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};

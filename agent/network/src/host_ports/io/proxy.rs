@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// The max number of proxied TCP connections, for all ports together. Each takes one of the host's 28,232
 /// ephemeral ports. UDP flows are counted separately, because spoofed datagrams must not evict connections.
 const MAX_FLOWS: usize = 16_384;
-/// One client may use all the room, because it may be a load balancer or a resolver.
+/// One client may use all `MAX_FLOWS`, because that client may be a load balancer or a resolver.
 const LIMITS: Limits = Limits {
     max_total: MAX_FLOWS,
     max_per_client: MAX_FLOWS,
