@@ -2,3 +2,5 @@
 
 pub mod core;
 pub(crate) mod io;
+
+pub use io::segmentation;

@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::access::io::deny_list::{BanMaps, BanTable};
 use crate::bridges::io::outage::Outage;
 use crate::closures::io::file::Closures;
+use crate::connectivity::core::offloads::TestEndpoint;
 use crate::connectivity::io::tester;
 use crate::core::constants::{DNS_PORT, NAMESPACE_FILE, RESOLVER};
 use crate::datapath::io::maps::DataPlane;
@@ -130,6 +131,7 @@ pub async fn start(
         desired: desired.clone(),
         sinks: Sinks::new(interfaces.mtu(), host_settings::upstreams()?),
         reports: Reports::default(),
+        test_endpoint: watch::Sender::default(),
         helpers: Vec::new(),
     };
     let dns_observer = data_plane.dns_observer();
@@ -239,6 +241,7 @@ struct Startup {
     desired: watch::Receiver<DesiredNetworkState>,
     sinks: Sinks,
     reports: Reports,
+    test_endpoint: watch::Sender<Option<TestEndpoint>>,
     helpers: Helpers,
 }
 
@@ -389,6 +392,8 @@ impl Startup {
                 tunnel: tunnel.state.clone(),
                 mtu: this.sinks.mtu.subscribe(),
                 namespace: tunnel.namespace.clone(),
+                driver: this.driver.clone(),
+                test_endpoint: this.test_endpoint.clone(),
                 report,
             })
         });
@@ -447,6 +452,7 @@ impl Startup {
             withdrawn: probes.probe.withdrawn.clone(),
             tunnel: tunnel.state.clone(),
             dsr: probes.spoof_test.clone(),
+            test_endpoint: self.test_endpoint.subscribe(),
             locals: self.driver.connected_endpoints(),
             firewall: self.spawn_with(|this, status| {
                 watcher::run(

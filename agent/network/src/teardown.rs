@@ -21,6 +21,7 @@ use crate::floating_ip::core::placement::Placements;
 use crate::floating_ip::io::anycast;
 use crate::floating_ip::io::interface_addresses::Interfaces;
 use crate::io::namespace::Namespace;
+use crate::links::core::interfaces::OFFLOAD_TEST_NAME;
 use crate::links::io::netlink::LinkError;
 use crate::{Driver, NetworkError};
 
@@ -64,6 +65,14 @@ pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     errors.extend(firewalld::remove().await.err().map(Into::into));
     errors.extend(driver.links().remove_routing_rules().await.err().map(Into::into));
     errors.extend(aliases::remove(driver.links()).await.err().map(Into::into));
+    errors.extend(
+        driver
+            .links()
+            .remove(OFFLOAD_TEST_NAME)
+            .await
+            .err()
+            .map(Into::into),
+    );
     let links = driver.links().remove_node_links().await;
     errors.extend(links.err().map(Into::into));
     errors

@@ -229,7 +229,7 @@ pub enum UplinkKind {
 /// An overlay network (or the ingress network).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkEntry {
-    /// The network's VNI. It is at least 4096, and below 2^24.
+    /// The network's VNI. It is below 2^24, and none of the routing mesh's.
     pub vni: u32,
     pub subnet: IpNet,
     /// The network's other subnets of this address family. If there are any, every address that has an

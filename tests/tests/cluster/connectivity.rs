@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use skep_tests::health::{Repair, check_fault};
+use skep_tests::health::{Repair, check_fault, wait_for_fault, wait_until_healthy};
 use skep_tests::suite::{Test, gate, slow};
 use skep_tests::switch_rules::{COUNT_PATH_TESTS, SwitchRules};
 use skep_tests::{Cluster, Node, swarm, until};
@@ -286,17 +286,33 @@ fn skep_test_network_finds_broken_offloads(cluster: &Cluster) -> Result<()> {
     let vxlan = "ip saddr 192.168.50.3 udp dport 4789";
     let switch = SwitchRules::add(cluster, &[&format!("{vxlan} meta length > 1600 drop")])?;
     fails_with("node3 reaches node1, node2 only very slowly")?;
+    let node = cluster.node(3);
+    let peers = "node3 (192.168.50.3) to node1 (192.168.50.1) and node2 (192.168.50.2)";
+    node.restart_agent()?;
+    wait_for_fault(cluster.node(1), &format!("{peers} is very slow"))?;
 
     // The advice helps, and a slow link passes.
-    let node = cluster.node(3);
     let advised = Cleanup(node, "ethtool -K eth0 tx on; tc qdisc delete dev eth0 root");
     let slow_link = "tc qdisc add dev eth0 root tbf rate 2mbit burst 8kb latency 500ms";
     node.exec(&["sh", "-c", &format!("ethtool -K eth0 tx off && {slow_link}")])?
         .ok()?;
     cluster.node(1).skep(&["test", "network"])?;
+    wait_until_healthy(cluster.node(1))?;
     drop((advised, switch));
 
     // The protocol of the inner IPv4 header follows 8 bytes of UDP, 8 of VXLAN, 14 of Ethernet and 9 of IP.
-    let _switch = SwitchRules::add(cluster, &[&format!("{vxlan} @th,312,8 6 drop")])?;
-    fails_with("node1 does not reach node3 on an overlay network")
+    let switch = SwitchRules::add(cluster, &[&format!("{vxlan} @th,312,8 6 drop")])?;
+    fails_with("node1 does not reach node3 on an overlay network")?;
+    // The first node passes its own test with the second.
+    cluster.node(1).restart_agent()?;
+    node.restart_agent()?;
+    wait_for_fault(cluster.node(1), &format!("{peers} does not work"))?;
+    wait_for_message(cluster, cluster.node(1), &[])?;
+    drop(switch);
+    wait_until_healthy(cluster.node(1))?;
+    until("the removal of the test's interface", DEFAULT_TIMEOUT, || {
+        let links = node.exec(&["ip", "link"])?.ok()?;
+        Ok((!links.contains("skep-test")).then_some(()))
+    })
+    .map(drop)
 }

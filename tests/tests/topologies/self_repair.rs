@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use crate::checks;
 use crate::fixture::{Fixture, eventually, sh};
 
-/// Prints the host's configuration, without indexes and random MAC addresses.
+/// Prints the host's configuration, without indexes, random MAC addresses and the temporary interface `skep-test`.
 const STATE: &str = r"{
     ip -4 route show table all proto 83
     ip -4 rule
@@ -18,7 +18,7 @@ const STATE: &str = r"{
     iptables -S | grep skep
     nft list tables | grep 'skep$'
     nft --stateless list chain inet skep skep_forward
-} | sort";
+} | grep -v skep-test | sort";
 
 /// Each script runs on the first node. 29547 is the group of the containers' interfaces.
 const FAULTS: &[&str] = &[

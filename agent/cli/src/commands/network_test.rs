@@ -4,7 +4,6 @@
 
 pub mod peer;
 mod report;
-mod segmentation;
 
 use std::collections::BTreeMap;
 use std::io;

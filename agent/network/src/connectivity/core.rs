@@ -4,4 +4,5 @@ pub(crate) mod checker;
 pub(crate) mod frame;
 pub(crate) mod manager_dials;
 pub mod messages;
+pub(crate) mod offloads;
 pub(crate) mod path_check;

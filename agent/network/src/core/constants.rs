@@ -15,6 +15,8 @@ pub const ADMITTED_MTU: u32 = 65_520;
 pub const MESH_VNI: u32 = 1;
 /// The VNI of routing mesh packets that were already forwarded once.
 pub const MESH_VNI_FORWARDED: u32 = 2;
+/// The VNI of the network on which nodes test their cards' offloads.
+pub const OFFLOAD_TEST_VNI: u32 = 4;
 /// The name of the file in the run directory on which the network namespace for encrypted networks is
 /// mounted.
 pub const NAMESPACE_FILE: &str = "tunnel.net";

@@ -130,7 +130,11 @@ pub fn run_in_new<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     })
 }
 
-fn run_in<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+/// Runs `work` on a thread inside the open namespace.
+///
+/// # Errors
+/// When the thread cannot enter the namespace.
+pub fn run_in<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let runtime = Handle::current();
     on_thread(|| {
         let _entered = runtime.enter();

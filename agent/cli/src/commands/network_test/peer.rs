@@ -12,13 +12,12 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use skep_common::accept;
 use skep_host::say;
+use skep_network::connectivity::segmentation::{DISCARD_PORT, discard, is_lost, loses_large_packets};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-
-use super::segmentation::{DISCARD_PORT, discard, is_lost, loses_large_packets};
 
 /// The names of the two test services that run this program.
 pub const PLAIN: &str = "skep-test-plain";
@@ -63,7 +62,7 @@ pub struct PeerReport {
     pub node: String,
     /// Maps each container address from DNS to the connection's error. The error is empty on success.
     pub tasks: BTreeMap<String, String>,
-    /// The addresses in `tasks` to which large packets are lost (`segmentation.rs`).
+    /// The addresses in `tasks` to which large packets are lost.
     pub loses_large_packets: BTreeSet<String>,
     /// The error of each connection to the virtual IP. It is empty on success.
     pub vip: Vec<String>,
@@ -168,7 +167,8 @@ async fn check_task(service: &str, address: SocketAddr) -> io::Result<bool> {
         return Ok(false);
     }
     let address = SocketAddr::new(address.ip(), DISCARD_PORT);
-    loses_large_packets(|form| retry(RETRY_PERIOD, move || is_lost(address, form))).await
+    let send_once = move |form| async move { is_lost(TcpStream::connect(address).await?, form).await };
+    loses_large_packets(|form| retry(RETRY_PERIOD, move || send_once(form))).await
 }
 
 /// Tests outbound connections. A connection to another node's address takes the same path as one to the

@@ -253,7 +253,7 @@ impl ConnectivityChecker {
         let kinds: &[TestKind] = match test.kind {
             TestKind::Request => &[TestKind::Response],
             TestKind::LargeRequest => &[TestKind::LargeAck, TestKind::LargeResponse],
-            TestKind::Response | TestKind::LargeAck | TestKind::LargeResponse => &[],
+            _ => &[],
         };
         kinds
             .iter()
@@ -282,6 +282,28 @@ impl ConnectivityChecker {
             peer.faults(self.self_index, index, is_outbound_broken, now, &mut faults);
         }
         faults
+    }
+
+    /// Returns the neighbours to which unencrypted packets of all sizes are known to pass.
+    pub fn working_neighbours(&self) -> BTreeSet<u32> {
+        let works = |peer: &TestedPeer| {
+            peer.plain.is_done() && peer.plain.failure().is_none() && peer.silent_since.is_none()
+        };
+        let working = self.peers.iter().filter(|(_, peer)| works(peer));
+        neighbours(self.self_index, &working.map(|(index, _)| *index).collect())
+    }
+
+    /// Returns a packet for the test of offloads, or `None` if the node is not tested.
+    pub fn offload_packet(&self, receiver: u32, kind: TestKind) -> Option<Packet> {
+        let peer = self.peers.get(&receiver)?;
+        let test = TestFrame {
+            kind,
+            path: PathKind::Plain,
+            sender: self.self_index,
+            receiver,
+            run_id: 0,
+        };
+        Some(peer.packet(peer.address, test))
     }
 
     /// Whether every unencrypted path has been tested at least once.

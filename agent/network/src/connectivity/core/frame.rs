@@ -30,17 +30,26 @@ pub enum TestKind {
     LargeAck,
     /// The response to a large request. It is padded to the containers' MTU.
     LargeResponse,
+    /// Asks the receiver to open its end of the network for the test of offloads.
+    OffloadRequest,
+    OffloadReady,
 }
 
 impl TestKind {
     /// All variants, in the order of their declaration.
-    const ALL: [TestKind; 5] = [
+    const ALL: [TestKind; 7] = [
         TestKind::Request,
         TestKind::Response,
         TestKind::LargeRequest,
         TestKind::LargeAck,
         TestKind::LargeResponse,
+        TestKind::OffloadRequest,
+        TestKind::OffloadReady,
     ];
+
+    pub fn is_for_offloads(self) -> bool {
+        matches!(self, TestKind::OffloadRequest | TestKind::OffloadReady)
+    }
 
     pub fn is_large(self) -> bool {
         matches!(self, TestKind::LargeRequest | TestKind::LargeResponse)

@@ -54,6 +54,12 @@ pub enum ConnectivityFault {
         address: String,
         error: String,
     },
+    /// Containers' TCP packets to these nodes are lost, although the test packets arrive.
+    Offloads {
+        nodes: Vec<u32>,
+        /// If not, only the packets that the card should split are lost.
+        is_tcp_lost: bool,
+    },
 }
 
 impl ConnectivityFault {
@@ -202,6 +208,23 @@ impl FaultFormatter<'_> {
                     "switch off the host that has a copy of the other's disk. If it should be a node too, and only there, \
                      run docker swarm leave --force, and join again",
                 ),
+            ),
+            ConnectivityFault::Offloads { nodes, is_tcp_lost } => (
+                FindingId::PeerOffloads,
+                format!(
+                    "TCP from containers on {} to {} {}: the network card may damage VXLAN packets",
+                    self.name(self.self_index),
+                    self.names(nodes),
+                    match is_tcp_lost {
+                        true => "does not work",
+                        false => "is very slow",
+                    }
+                ),
+                Advice::from(format!(
+                    "on {}, run sudo ethtool -K INTERFACE tx off, with the interface that has the node's address. \
+                     If that helps, add it to the host's network settings",
+                    self.hostname(self.self_index)
+                )),
             ),
             ConnectivityFault::Manager { node, address, error } => {
                 let port = address.rsplit_once(':').map_or("2377", |(_, port)| port);

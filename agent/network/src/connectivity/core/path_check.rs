@@ -201,7 +201,7 @@ impl PathCheck {
                 self.is_done = true;
                 self.end_run(now + self.interval);
             }
-            TestKind::Response | TestKind::LargeAck | TestKind::LargeResponse => {}
+            _ => {}
         }
     }
 

@@ -5,6 +5,7 @@
 //! - UDP 7946: the liveness probes show whether packets are lost, and in which direction.
 //! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the
 //!   path of containers' packets, and responds to the tests of other nodes.
+//! - The network card's offloads: `offloads.rs` tests them, and this task carries its messages.
 //! - TCP 2377: this task opens a connection to each manager and closes it.
 //!
 //! While nothing changes and nothing is broken, the task mostly tests the paths to this node's two
@@ -16,23 +17,28 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::watch_channel::publish;
 use skep_failover::PathFault;
 use skep_host::error_format::chain;
 use skep_model::api::finding::Finding;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::DesiredNetworkState;
 use crate::connectivity::core::checker::{ConnectivityChecker, Packet};
 use crate::connectivity::core::frame::TestFrame;
 use crate::connectivity::core::manager_dials::ManagerDials;
 use crate::connectivity::core::messages::{ConnectivityFault, FaultFormatter};
+use crate::connectivity::core::offloads::TestEndpoint;
+use crate::connectivity::io::offloads;
 use crate::connectivity::io::socket::{TestSocket, TestSocketError};
+use crate::encryption::core::tunnel::is_mesh_encrypted;
 use crate::encryption::io::tunnel;
 use crate::io::namespace::Namespace;
 use crate::peers::core::peer_addresses;
 use crate::peers::core::probes::probe_keys;
+use crate::{DesiredNetworkState, Driver};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to collect changes of the swarm before acting. Changes come in bursts, and few of them affect the
@@ -43,8 +49,8 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause before the sockets are opened again after an error.
 const REOPEN_DELAY: Duration = Duration::from_secs(60);
-/// The capacity of the queue for the results of connection tests to managers.
-const DIAL_QUEUE_SIZE: usize = 16;
+/// The capacity of the queues to and from other async tasks.
+const QUEUE_SIZE: usize = 16;
 /// The size of the receive buffer in bytes. Large test packets are truncated, which loses only padding.
 const RECV_BUFFER_SIZE: usize = 128;
 
@@ -72,6 +78,8 @@ pub struct Setup {
     pub tunnel: watch::Receiver<tunnel::State>,
     pub mtu: watch::Receiver<u32>,
     pub namespace: Arc<Namespace>,
+    pub driver: Driver,
+    pub test_endpoint: watch::Sender<Option<TestEndpoint>>,
     pub report: watch::Sender<Arc<ConnectivityReport>>,
 }
 
@@ -82,6 +90,9 @@ struct Tester<'a> {
     checker: ConnectivityChecker,
     dials: ManagerDials,
     dial_results: mpsc::Sender<(String, String)>,
+    offload_inbox: mpsc::Sender<offloads::Message>,
+    offload_partners: watch::Sender<BTreeSet<u32>>,
+    offload_fault: watch::Receiver<Option<ConnectivityFault>>,
     reported: Option<BTreeSet<ConnectivityFault>>,
 }
 
@@ -106,13 +117,30 @@ pub async fn run(mut setup: Setup) {
 
 async fn run_tests(setup: &mut Setup) -> Result<(), TestSocketError> {
     let socket = TestSocket::open(setup.address, setup.data_path_port, &setup.namespace)?;
-    let (results_tx, mut results_rx) = mpsc::channel(DIAL_QUEUE_SIZE);
+    let (results_tx, mut results_rx) = mpsc::channel(QUEUE_SIZE);
+    let (offload_inbox, inbox) = mpsc::channel(QUEUE_SIZE);
+    let (outbox, mut offload_outbox) = mpsc::channel(QUEUE_SIZE);
+    let (offload_partners, partners) = watch::channel(BTreeSet::new());
+    let (fault, offload_fault) = watch::channel(None);
+    let offloads = offloads::Setup {
+        self_index: setup.self_index,
+        driver: setup.driver.clone(),
+        mtu: setup.mtu.clone(),
+        partners,
+        outbox,
+        endpoint: setup.test_endpoint.clone(),
+        fault,
+    };
+    let _offloads = AbortOnDropHandle::new(tokio::spawn(offloads::run(offloads, inbox)));
     let mut tester = Tester {
         socket,
         started_at: Instant::now(),
         checker: ConnectivityChecker::new(setup.self_index, setup.is_new, rand::random::<u32>().into()),
         dials: ManagerDials::default(),
         dial_results: results_tx,
+        offload_inbox,
+        offload_partners,
+        offload_fault,
         reported: None,
         setup,
     };
@@ -127,7 +155,12 @@ async fn run_tests(setup: &mut Setup) -> Result<(), TestSocketError> {
         tester.publish_report();
         let next = tester.next_due();
         let next = refresh.into_iter().chain(next).min();
-        let Tester { setup, socket, .. } = &mut tester;
+        let Tester {
+            setup,
+            socket,
+            offload_fault,
+            ..
+        } = &mut tester;
         tokio::select! {
             Ok(()) = setup.desired.changed() => { refresh.get_or_insert_with(|| Instant::now() + DEBOUNCE); }
             Ok(()) = setup.tunnel.changed() => { refresh.get_or_insert_with(|| Instant::now() + DEBOUNCE); }
@@ -141,6 +174,10 @@ async fn run_tests(setup: &mut Setup) -> Result<(), TestSocketError> {
                 let now = tester.now();
                 tester.dials.record_result(&address, error, now);
             }
+            Some((node, kind)) = offload_outbox.recv() => {
+                tester.send(tester.checker.offload_packet(node, kind).as_slice());
+            }
+            Ok(()) = offload_fault.changed() => {}
             length = socket.receive(&mut buffer) => {
                 let length = length?;
                 tester.handle_frame(&buffer[..length]);
@@ -183,6 +220,12 @@ impl Tester<'_> {
         let now = self.now();
         let packets = self.checker.poll(now);
         self.send(&packets);
+        // WireGuard splits large packets, and computes their checksums, before the card sees them.
+        let partners = match is_mesh_encrypted(&self.setup.desired.borrow().assignments) {
+            true => BTreeSet::new(),
+            false => self.checker.working_neighbours(),
+        };
+        publish(&self.offload_partners, partners);
         for address in self.dials.poll(now) {
             let results = self.dial_results.clone();
             tokio::spawn(async move {
@@ -196,9 +239,18 @@ impl Tester<'_> {
     fn handle_frame(&mut self, frame: &[u8]) {
         let assignments = self.setup.desired.borrow().assignments.clone();
         let self_index = self.setup.self_index;
-        if let Some(test) = probe_keys(&assignments).open(|key| TestFrame::decode(key, self_index, frame)) {
+        let Some(test) = probe_keys(&assignments).open(|key| TestFrame::decode(key, self_index, frame))
+        else {
+            return;
+        };
+        if !test.kind.is_for_offloads() {
             let responses = self.checker.handle_packet(&test, self.now());
             self.send(&responses);
+        } else if self.offload_inbox.try_send((test.sender, test.kind)).is_err() {
+            tracing::debug!(
+                node = test.sender,
+                "the test of offloads is busy; the other node will ask again"
+            );
         }
     }
 
@@ -226,6 +278,7 @@ impl Tester<'_> {
     fn publish_report(&mut self) {
         let now = self.now();
         let mut faults = self.checker.faults(now);
+        faults.extend(self.offload_fault.borrow().clone());
         faults.extend(self.dials.failed().filter_map(|(address, error)| {
             let host = address.parse::<SocketAddr>().ok()?.ip();
             let assignments = self.setup.desired.borrow().assignments.clone();

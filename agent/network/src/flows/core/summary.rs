@@ -14,6 +14,7 @@ use skep_model::policy::isolation;
 use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 
 use super::dns_queries::DnsQueries;
+use crate::core::constants::OFFLOAD_TEST_VNI;
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::protocol_of;
 use crate::policy::core::dns_event::DnsEvent;
@@ -37,6 +38,9 @@ impl FlowAggregator {
     pub fn add(&mut self, mut sample: FlowSample) {
         // Skips the ARP requests that containers send before they open a connection.
         if sample.endpoints.is_none() && sample.dropped.is_none() {
+            return;
+        }
+        if sample.network == OFFLOAD_TEST_VNI {
             return;
         }
         // Each new container solicits routers. These drops are harmless, and would hide those that matter.

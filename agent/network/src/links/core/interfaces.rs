@@ -28,6 +28,8 @@ pub const HOST_PEER_NAME: &str = "skep1";
 /// The name of Skep's port on `docker_gwbridge`, which is one end of a veth pair.
 pub const BRIDGE_PORT_NAME: &str = "skep-br0";
 pub const BRIDGE_PORT_PEER_NAME: &str = "skep-br1";
+/// The name of the host's end of the veth pair for the test of offloads.
+pub const OFFLOAD_TEST_NAME: &str = "skep-test";
 /// The names of the interfaces that every node has.
 pub const NODE_LINKS: [&str; 4] = [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME];
 /// The MAC address of [`HOST_NAME`]. It is fixed because the eBPF programs contain it, and because udev would

@@ -49,6 +49,8 @@ pub enum Input {
     UfwRules,
     /// Whether this node may reply directly in mode `dsr`.
     DsrAllowed,
+    /// This node's end of the network for the test of offloads.
+    TestEndpoint,
 
     // Values that steps write.
     /// The name servers behind the stub of systemd-resolved.
@@ -191,7 +193,7 @@ pub const STEPS: &[StepSpec] = &[
         .reads(&[
             Assignments, Health, Endpoints, TunnelAddresses, DockerUser, DsrAllowed, Mtu,
             Uplinks, OccupiedPorts, Placements, Gwbridge, ForwardedPorts, IpsecPolicies,
-            UfwRules, BridgeOwners, Confirmation,
+            UfwRules, BridgeOwners, Confirmation, TestEndpoint,
         ])
         .writes(&[Tables, UfwPlan]),
     step(Step::BanTable, "the deny list in the firewall")

@@ -12,6 +12,7 @@ use skep_model::api::dns::ZoneServerStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::access::io::deny_list::TableStatus;
+use crate::connectivity::core::offloads::TestEndpoint;
 use crate::core::endpoint::Endpoints;
 use crate::core::problems::Problem;
 use crate::datapath::io::queries::Query;
@@ -50,6 +51,8 @@ pub struct Sources {
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
     pub tunnel: watch::Receiver<tunnel::State>,
     pub dsr: watch::Receiver<DsrStatus>,
+    /// Its changes need no event, because each is followed by a request.
+    pub test_endpoint: watch::Receiver<Option<TestEndpoint>>,
     pub locals: watch::Receiver<Arc<Endpoints>>,
     pub firewall: watch::Receiver<FirewallStatus>,
     pub ipsec: PolicyEvents,

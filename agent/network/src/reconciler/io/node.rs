@@ -202,6 +202,8 @@ impl Steps for NetworkReconciler {
         values.tunnel_addresses.set(tunnel_addresses, changed);
         let is_dsr_allowed = sources.dsr.borrow_and_update().is_allowed;
         values.is_dsr_allowed.set(is_dsr_allowed, changed);
+        let test_endpoint = sources.test_endpoint.borrow().clone();
+        values.test_endpoint.set(test_endpoint, changed);
         // `wait` marks the status as seen, because it must not miss the loss of the table.
         let firewall = sources.firewall.borrow().clone();
         if let Some(docker_user) = firewall.docker_user {

@@ -277,6 +277,9 @@ impl NetworkReconciler {
         };
         let mut built = self.incremental.tables(assignments, &inputs);
         run.problems.extend(built.problems);
+        if let Some(endpoint) = values.test_endpoint.read(run) {
+            endpoint.add_entries(self.config.self_index, inputs.overlay.mtu, &mut built.tables);
+        }
         if !*values.is_dsr_allowed.read(run) {
             suspend_dsr(&mut built.tables);
         }

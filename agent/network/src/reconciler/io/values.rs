@@ -11,6 +11,7 @@ use skep_model::Assignments;
 use crate::access::core::confined_bridges::BridgePorts;
 use crate::access::core::deny_list::DenyRules;
 use crate::bridges::core::gwbridge::Bridges;
+use crate::connectivity::core::offloads::TestEndpoint;
 use crate::core::endpoint::Endpoints;
 use crate::core::ports::Port;
 use crate::firewall::core::docker_user::DockerUser;
@@ -35,6 +36,7 @@ pub struct Values {
     pub docker_user: Value<DockerUser>,
     pub ufw_rules: Value<Option<Arc<Rules>>>,
     pub is_dsr_allowed: Value<bool>,
+    pub test_endpoint: Value<Option<TestEndpoint>>,
     pub stub_upstreams: Value<Vec<SocketAddr>>,
     pub snapshot: Value<Snapshot>,
     pub driver_endpoints: Value<Arc<Endpoints>>,
@@ -76,6 +78,7 @@ impl Values {
             docker_user: Value::new(Input::DockerUser, docker_user),
             ufw_rules: Value::new(Input::UfwRules, ufw_rules),
             is_dsr_allowed: empty(Input::DsrAllowed),
+            test_endpoint: empty(Input::TestEndpoint),
             stub_upstreams: empty(Input::StubUpstreams),
             snapshot: Value::new(Input::Snapshot, snapshot),
             driver_endpoints: empty(Input::DriverEndpoints),

@@ -5,7 +5,6 @@
 //! slow link retransmits in neither case, and a lossy link in both.
 
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The port on which a test container discards what it receives.
+/// The port on which a test server discards what it receives.
 pub const DISCARD_PORT: u16 = 9;
 /// Few enough for the initial congestion window (RFC 6928), so that all are sent at once.
 const SEGMENTS: usize = 4;
@@ -31,6 +30,9 @@ pub enum Form {
 }
 
 /// Returns whether every large packet is lost, and no single segment. `is_lost` sends the bytes once.
+///
+/// # Errors
+/// The first error of `is_lost`.
 pub async fn loses_large_packets<F: Future<Output = io::Result<bool>>>(
     is_lost: impl Fn(Form) -> F,
 ) -> io::Result<bool> {
@@ -43,8 +45,10 @@ pub async fn loses_large_packets<F: Future<Output = io::Result<bool>>>(
 }
 
 /// Sends a few segments on a new connection, and returns whether TCP has retransmitted one.
-pub async fn is_lost(address: SocketAddr, form: Form) -> io::Result<bool> {
-    let mut stream = TcpStream::connect(address).await?;
+///
+/// # Errors
+/// The connection fails.
+pub async fn is_lost(mut stream: TcpStream, form: Form) -> io::Result<bool> {
     stream.set_nodelay(true)?;
     let before = retransmissions(&stream)?;
     let segment = SockRef::from(&stream).tcp_mss()? as usize;
