@@ -6,4 +6,5 @@ pub mod last_seen;
 pub(crate) mod marker;
 pub(crate) mod path_safety;
 pub(crate) mod paths;
+pub(crate) mod unmounted_disks;
 pub(crate) mod verify;

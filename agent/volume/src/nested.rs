@@ -75,7 +75,7 @@ impl NestedVolumes {
     }
 
     /// Creates the directories that a container is about to mount. An empty one gets the owner and the mode that the
-    /// image has, as an empty volume does in Docker.
+    /// image has, as an empty volume does in Docker. Also checks that no database would start empty.
     ///
     /// # Errors
     /// A transient error means that the task must wait. The message is meant for users.

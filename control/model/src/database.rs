@@ -23,6 +23,17 @@ impl fmt::Display for Server {
     }
 }
 
+/// The kind of mount that holds a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Storage {
+    /// A volume in Docker's data root, which no other node can have mounted.
+    LocalVolume,
+    /// A bind mount, or a volume that binds a directory. Its file system may be shared.
+    HostDirectory,
+    /// A volume on a device or a file server, or in a plugin.
+    Other,
+}
+
 /// A server that stores its data on a writable mount of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Database {
@@ -32,8 +43,9 @@ pub struct Database {
     pub directory: String,
     /// The mount that holds the directory: the name of a volume, or the source path of a bind mount.
     pub source: String,
-    /// Whether the mount is a volume in Docker's data root, which no other node can have mounted.
-    pub is_in_local_volume: bool,
+    pub storage: Storage,
+    /// The container's writable mount above the directory, if the image's `VOLUME` keeps the data out of it.
+    pub missed_mount: Option<String>,
     /// The server's files in the directory. Empty if it owns the whole directory.
     pub files: Vec<String>,
 }

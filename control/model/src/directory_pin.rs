@@ -14,7 +14,7 @@ pub struct DirectoryPin {
     /// `SERVICE.SLOT:DIRECTORY`.
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The mounted path on the host.
+    /// The mounted path on the host, or the name of an external volume that binds a path.
     #[prost(string, tag = "2")]
     pub directory: String,
     /// The service's name.

@@ -1,7 +1,9 @@
 //! Builds the errors with which validation and `apply` refuse a change. The API maps each error's [`Code`] to
 //! an HTTP status.
 
-use skep_model::{Code, Rejection};
+use std::borrow::Cow;
+
+use skep_model::{Code, Rejection, feature_level, shell};
 
 pub fn refuse(code: Code, message: impl Into<String>) -> Rejection {
     Rejection {
@@ -43,4 +45,38 @@ pub fn not_attachable(network: &str, labels: &skep_model::Labels) -> String {
         false => "",
     };
     format!("network {network} not manually attachable{advice}")
+}
+
+/// Returns how a refusal from `apply` writes a name in a command. The text is part of the result, so it depends on the
+/// swarm's feature level.
+pub fn spelling(level: u32) -> fn(&str) -> Cow<'_, str> {
+    match level >= feature_level::EXTERNAL_VOLUMES {
+        true => shell::quote,
+        false => |name| name.into(),
+    }
+}
+
+/// Returns a command with one argument, for a sentence of a refusal from `apply`.
+pub fn suggest(level: u32, command: &str, name: &str) -> String {
+    match level >= feature_level::EXTERNAL_VOLUMES {
+        true => shell::inline(&format!("{command} {}", shell::quote(name))),
+        false => format!("'{command} {name}'"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_quote_names_from_their_level() {
+        let level = feature_level::EXTERNAL_VOLUMES;
+        assert_eq!(suggest(level, "ls", "/srv/db"), "'ls /srv/db'");
+        assert_eq!(suggest(level, "ls", "/my $(id)"), "“ls '/my $(id)'”");
+        assert_eq!(suggest(level - 1, "ls", "/my $(id)"), "'ls /my $(id)'");
+        assert_eq!(
+            [spelling(level)("a b"), spelling(level - 1)("a b")],
+            ["'a b'", "a b"]
+        );
+    }
 }

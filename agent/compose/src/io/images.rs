@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use skep_client::{delete, escape, exists, get, get_prefix, post, with_registry_auth_bytes};
+use skep_docker::core::slot_paths::is_placeholder;
 use skep_model::{HealthConfig, Platform};
 
 /// More than the tar archive of an empty directory has, with its extended attributes.
@@ -78,7 +79,12 @@ pub async fn is_empty_volume(image: &str, path: &str) -> anyhow::Result<bool> {
         .next()
         .transpose()?
         .is_some_and(|first| first.header().entry_type().is_dir());
-    Ok(is_dir && entries.next().is_none())
+    let is_ignored = |entry: tar::Entry<_>| {
+        let is_file = entry.header().entry_type().is_file();
+        (entry.path()).is_ok_and(|path| is_placeholder(&path, is_file, entry.size()))
+    };
+    // An archive that was cut off has more than placeholders.
+    Ok(is_dir && start.len() < MAX_EMPTY_ARCHIVE_BYTES && entries.all(|entry| entry.is_ok_and(is_ignored)))
 }
 
 /// Creates a container that never starts, because the Engine shows only the files of containers. Returns its id, and

@@ -14,3 +14,10 @@ pub const MOUNTS_SUFFIX: &str = "-mounts";
 pub fn mount_point(dir: &Path, index: usize, slot: &str) -> PathBuf {
     dir.join(index.to_string()).join(SLOTS_DIR).join(slot)
 }
+
+/// Whether a file only keeps its directory in git, as `.gitkeep` does. An image's `VOLUME` with no other files counts
+/// as empty.
+pub fn is_placeholder(path: &Path, is_file: bool, size: u64) -> bool {
+    let name = path.file_name().unwrap_or_default();
+    name == ".gitignore" && is_file || name.as_encoded_bytes().starts_with(b".") && is_file && size == 0
+}

@@ -12,7 +12,7 @@ use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use skep_common::blocking::{blocking, in_place};
 use skep_host::error_format::chain;
-use skep_model::database::Database;
+use skep_model::database::{Database, Storage};
 
 use super::container_state::{is_task, mount_source};
 use super::containers::container_name;
@@ -20,6 +20,7 @@ use super::{Engine, EngineError, INSPECT_TIMEOUT, if_exists, nested_volumes, pro
 use crate::core::container::PlainContainer;
 use crate::core::databases::{DataDirectory, Files, Unread, normalize, recognize};
 use crate::core::shell_script::{Command, Variables};
+use crate::core::slot_paths::SLOTS_DIR;
 
 /// Only the start of a larger file is read. Redis's sample configuration has about 110 kB.
 const MAX_FILE_BYTES: usize = 256 << 10;
@@ -130,8 +131,9 @@ impl Engine {
         let mounts = container.mounts.iter().flatten();
         let holders = mounts
             .filter_map(|mount| Some((mount, data.path.strip_prefix(mount.destination.as_ref()?).ok()?)));
-        let innermost = holders.min_by_key(|(_, inside)| inside.as_os_str().len());
-        let Some((mount, inside)) = innermost.filter(|(mount, _)| may_hold_data(mount)) else {
+        let mut holders = Vec::from_iter(holders);
+        holders.sort_by_key(|(_, inside)| inside.as_os_str().len());
+        let Some(&(mount, inside)) = holders.first().filter(|(mount, _)| may_hold_data(mount)) else {
             return Ok(None);
         };
         let mut requested = container
@@ -140,39 +142,54 @@ impl Engine {
             .flat_map(|host| host.mounts.iter().flatten());
         let is_target =
             |target: &String| Some(Path::new(target)) == mount.destination.as_deref().map(Path::new);
-        let subpath = requested
-            .find(|one| one.target.as_ref().is_some_and(is_target))
-            .and_then(|one| one.volume_options.as_ref()?.subpath.as_deref());
-        let device = self.volume_device(mount).await?;
-        let is_in_local_volume = is_volume(mount) && device.is_none();
+        let requested = requested.find(|one| one.target.as_ref().is_some_and(is_target));
+        let subpath = requested.and_then(|one| one.volume_options.as_ref()?.subpath.as_deref());
+        let (storage, device) = self.storage(mount).await?;
+        // The source of a nested volume is the slot's directory, even if the volume is not kept.
+        let is_from_image = requested.is_none()
+            && storage == Storage::LocalVolume
+            && !mount
+                .source
+                .as_ref()
+                .is_some_and(|source| source.contains(SLOTS_DIR));
+        let outer = holders
+            .get(1)
+            .filter(|(outer, _)| is_from_image && may_hold_data(outer));
         let root = resolve(device.or(mount.source.clone()).unwrap_or_default().into()).await;
         let directory = normalize(&root.join(subpath.unwrap_or_default()).join(inside));
         Ok(Some(Database {
             server: data.server,
             directory: directory.to_string_lossy().into_owned(),
             source: mount_source(mount).unwrap_or_default().to_string(),
-            is_in_local_volume,
+            storage,
+            missed_mount: outer.and_then(|(outer, _)| outer.destination.clone()),
             files: data.files,
         }))
     }
 
-    /// Returns where a volume has its data, if that is not in Docker's data root. Several volumes can name one
-    /// device.
-    async fn volume_device(&self, mount: &MountPoint) -> Result<Option<String>, EngineError> {
+    /// Returns the kind of a mount, and where a volume has its data if that is not in Docker's data root. Several
+    /// volumes can name one device.
+    async fn storage(&self, mount: &MountPoint) -> Result<(Storage, Option<String>), EngineError> {
         let Some(name) = mount.name.as_deref().filter(|_| is_volume(mount)) else {
-            return Ok(None);
+            return Ok((Storage::HostDirectory, None));
         };
         // A plugin's volume has a path only while it is mounted.
         if mount.driver.as_deref() != Some("local") {
-            return Ok(Some(name.to_string()));
+            return Ok((Storage::Other, Some(name.to_string())));
         }
         let volume = self.volume_in_any_driver(name).await?;
         let options = volume.map(|volume| volume.options).unwrap_or_default();
-        let mut flags = options.get("o").into_iter().flat_map(|flags| flags.split(','));
-        let address = flags.find_map(|flag| flag.strip_prefix("addr="));
         // All volumes in memory have the device `tmpfs`.
-        let device = options.get("device").filter(|device| device.contains('/'));
-        Ok(device.map(|device| format!("{}{device}", address.unwrap_or_default())))
+        let Some(device) = options.get("device").filter(|device| device.contains('/')) else {
+            return Ok((Storage::LocalVolume, None));
+        };
+        let flags = || options.get("o").into_iter().flat_map(|flags| flags.split(','));
+        let storage = match flags().any(|flag| matches!(flag, "bind" | "rbind")) {
+            true => Storage::HostDirectory,
+            false => Storage::Other,
+        };
+        let address = flags().find_map(|flag| flag.strip_prefix("addr="));
+        Ok((storage, Some(format!("{}{device}", address.unwrap_or_default()))))
     }
 
     /// Reads a file of a container that need not run. Returns `None` if the path is no regular file.

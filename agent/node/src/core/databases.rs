@@ -7,7 +7,7 @@
 //! in a local volume. Containers that already run are only reported.
 
 use skep_docker::core::container::{Container, PlainContainer};
-use skep_model::database::Database;
+use skep_model::database::{Database, Storage};
 use skep_model::{Assignments, ErrorReason};
 use skep_orchestrator::labels;
 use skep_orchestrator::placement_labels::SHARED_LABEL;
@@ -70,7 +70,7 @@ pub fn wait_reason(
     });
     let task = assignments.tasks.get(&new.task_id);
     let remote = (new.databases.iter())
-        .find(|database| !database.is_in_local_volume && task.is_some_and(|task| task.is_slot_running_elsewhere))
+        .find(|database| database.storage != Storage::LocalVolume && task.is_some_and(|task| task.is_slot_running_elsewhere))
         .map(|Database { server, source, .. }| {
             let text = format!("waiting for the old task on another node to stop, because it may run {server} on the same directory in {source}");
             TaskError::new(ErrorReason::DatabaseInSlot, text)
@@ -113,6 +113,24 @@ pub fn conflicts(assignments: &Assignments, running: &[&Container], plain: &[Pla
         ))
     };
     tasks.filter_map(describe).collect()
+}
+
+/// Describes each database whose data the next task would lose, although its service has a mount for it.
+pub fn missed_mounts(running: &[&Container]) -> Vec<String> {
+    let describe = |container: &Container, database: &Database| {
+        Some(format!(
+            "{} in container {} stores nothing in its mount on {}: the image's VOLUME puts the data into an anonymous \
+             volume, so the next task starts empty",
+            database.server,
+            name(container),
+            database.missed_mount.as_ref()?
+        ))
+    };
+    let all = running
+        .iter()
+        .flat_map(|one| one.databases.iter().map(move |database| (*one, database)));
+    all.filter_map(|(container, database)| describe(container, database))
+        .collect()
 }
 
 fn holders<'a>(

@@ -57,6 +57,8 @@ pub enum Component {
     DataRoot,
     /// Two containers run a database server on one directory.
     Databases,
+    /// A database is in an anonymous volume below its mount.
+    DatabaseMounts,
 }
 
 impl Component {
@@ -94,6 +96,7 @@ impl Component {
                 Id::PeerProbes
                     | Id::PeerVxlan
                     | Id::PeerMtu
+                    | Id::PeerOffloads
                     | Id::PeerWireguard
                     | Id::PeerManager
                     | Id::PeerNat
@@ -103,6 +106,7 @@ impl Component {
             Component::ClosedMesh => *id == Id::FirewallClosed,
             Component::DataRoot => *id == Id::DockerDataRoot,
             Component::Databases => *id == Id::DatabaseServers,
+            Component::DatabaseMounts => *id == Id::DatabaseMount,
         }
     }
 
@@ -138,6 +142,12 @@ impl Component {
                 Advice::new(
                     "dump the data of both servers, because each may have writes that the other lacks. Then keep one: scale the service down, or remove the other service or container. See the containers",
                     "docker ps",
+                ),
+            )),
+            Component::DatabaseMounts => Some((
+                FindingId::DatabaseMount,
+                Advice::from(
+                    "dump the data before the service is updated or restarted. Then move the mount to the path of the image's VOLUME, and load the dump",
                 ),
             )),
             _ => None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skep_docker::core::container::{Container, Phase};
 use skep_host::error_format::chain;
-use skep_model::database::Database;
+use skep_model::database::{Database, Storage};
 use skep_model::desired_state::DesiredState;
 use skep_model::{DatabaseMount, TaskId, feature_level};
 use skep_orchestrator::volume_data::directory_pins::written_path;
@@ -41,9 +41,8 @@ impl DatabaseMounts {
         let mut task_ids = BTreeSet::new();
         for container in running {
             task_ids.insert(&container.task_id);
-            // The directory of a remote volume is no path of this host.
-            let is_on_host = |one: &&Database| !one.is_in_local_volume && one.directory.starts_with('/');
-            for database in container.databases.iter().filter(is_on_host) {
+            let on_host = container.databases.iter();
+            for database in on_host.filter(|one| one.storage == Storage::HostDirectory) {
                 let key = (container.task_id.clone(), database.directory.clone());
                 self.0.entry(key).or_insert_with(|| {
                     let check = check(container.task_id.clone(), database.clone(), reporter.clone());
@@ -60,16 +59,15 @@ impl DatabaseMounts {
     }
 }
 
-/// The managers drop the report below feature level 2. So the node waits for that level, and its report then
+/// The managers ignore the report below a feature level. So the node waits for that level, and its report then
 /// counts as a change.
 fn may_be_pinned(desired: &DesiredState, task_id: &TaskId) -> bool {
-    let swarm = desired.assignments.swarm.as_ref();
+    let level = desired.assignments.swarm.as_ref().map_or(0, |swarm| swarm.level);
     let mut mounts = desired
         .task(task_id)
         .into_iter()
         .flat_map(|task| &task.spec.container.mounts);
-    swarm.is_some_and(|swarm| swarm.level >= feature_level::DATABASES)
-        && mounts.any(|mount| written_path(mount).is_some())
+    level >= feature_level::DATABASES && mounts.any(|mount| written_path(mount, level).is_some())
 }
 
 /// Adds the database to the node's report, as soon as the type of its file system is known.

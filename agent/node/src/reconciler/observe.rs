@@ -97,14 +97,17 @@ impl Reconciler {
             .set_problem(Component::DataRoot, problem);
     }
 
-    /// Reports the database directories that have several servers.
+    /// Reports the database directories that have several servers, or that miss their mount.
     pub(super) fn report_database_servers(&self) {
         let containers = self.observed.containers.values();
         let running = Vec::from_iter(containers.filter(|one| matches!(one.phase, Phase::Running { .. })));
         let plain = self.observed.plain_databases.as_deref().unwrap_or_default();
         let problems = databases::conflicts(&self.desired.borrow().assignments, &running, plain);
         let reporter = &self.worker.channels.reporter;
-        reporter.update(|self_report| self_report.set_problems(Component::Databases, problems));
+        reporter.update(|self_report| {
+            self_report.set_problems(Component::Databases, problems);
+            self_report.set_problems(Component::DatabaseMounts, databases::missed_mounts(&running));
+        });
     }
 
     /// Handles one event and all events queued behind it.

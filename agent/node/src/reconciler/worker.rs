@@ -173,12 +173,6 @@ fn rejected_for(reason: ErrorReason, err: String) -> Outcome {
     }
 }
 
-/// Whether the task has a volume below which its image may declare another one.
-fn may_have_nested_volumes(task: &TaskAssignment) -> bool {
-    let mut mounts = task.spec.container.mounts.iter();
-    mounts.any(|mount| mount.is_local_volume() && !mount.read_only)
-}
-
 /// Lets the task wait after a transient error, and rejects it after any other.
 fn wait_or_reject(error: VolumeError) -> Outcome {
     match error.is_transient {

@@ -1,5 +1,5 @@
-//! Keeps a database server from starting on an empty directory while a nested volume has its data. Each slot has its own
-//! directory, so the rule of one server for each directory does not see these cases.
+//! Keeps a database server from starting on an empty directory while a nested volume or an unmounted disk has its data.
+//! Each slot has its own directory, so the rule of one server for each directory does not see these cases.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -12,12 +12,13 @@ use skep_docker::core::slot_paths::SLOTS_DIR;
 use skep_docker::engine::Engine;
 use skep_docker::engine::nested_volumes::{self, NestedMount};
 use skep_model::Assignments;
-use skep_model::database::{Database, Server};
+use skep_model::database::{Database, Server, Storage};
 
 use super::dir::Dir;
 use super::images::Images;
 use super::renames::{follow_link, live_slots, number};
 use crate::error::VolumeError;
+use crate::local::unmounted_disks;
 
 /// The search for slots ends after this many directories, nearest to the volume's root first.
 const MAX_DIRS: usize = 200;
@@ -34,7 +35,10 @@ pub async fn check(
     slot: &str,
 ) -> Result<(), VolumeError> {
     for database in databases(images, container, mounts).await? {
-        if !database.is_in_local_volume || in_place(|| has_files(database.directory.as_ref()))? {
+        if database.storage == Storage::HostDirectory {
+            in_place(|| check_disk(&database))?;
+        }
+        if database.storage != Storage::LocalVolume || in_place(|| has_files(database.directory.as_ref()))? {
             continue;
         }
         let Database { server, source, .. } = &database;
@@ -73,6 +77,21 @@ pub async fn check(
         }
     }
     Ok(())
+}
+
+/// A database that already has files below the mount point starts, because the entry in `/etc/fstab` may be stale. Blocks.
+fn check_disk(database: &Database) -> Result<(), VolumeError> {
+    let directory = Path::new(&database.directory);
+    match unmounted_disks::above(directory)? {
+        Some(point) if !has_files(directory)? => Err(VolumeError::transient(format!(
+            "waiting for the disk that /etc/fstab lists at {}, because {} would start empty in {}. \
+             Mount the disk, or remove its entry",
+            point.display(),
+            database.server,
+            database.source
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The Engine reads no script of a container while a mount's source is missing. So this creates the slot's directories,

@@ -2,12 +2,13 @@
 //! that out copies the others.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, FileError};
+use skep_docker::core::slot_paths::is_placeholder;
 use skep_docker::core::userns_remap::UsernsRemap;
 use skep_docker::engine::Engine;
 use skep_docker::engine::nested_volumes::NestedVolume;
@@ -17,7 +18,6 @@ use tokio::sync::Mutex;
 use super::dir::Access;
 use crate::error::VolumeError;
 use crate::local::path_safety::has_symlink_component;
-use crate::local::paths::has_data;
 
 const MAX_IMAGES: usize = 256;
 
@@ -107,10 +107,44 @@ fn read_empty(volumes: BTreeMap<PathBuf, PathBuf>) -> Result<EmptyDirs, FileErro
     let mut empty = EmptyDirs::new();
     for (target, dir) in volumes {
         let found = fs::metadata(&dir).on_file("inspect", &dir)?;
-        if !has_data(&dir)? {
+        if has_only_placeholders(&dir).on_file("list", &dir)? {
             let (uid, gid, mode) = (found.uid(), found.gid(), found.mode() & 0o7777);
             empty.insert(target, Access { uid, gid, mode });
         }
     }
     Ok(empty)
+}
+
+fn has_only_placeholders(dir: &Path) -> io::Result<bool> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let found = entry.metadata()?;
+        if !is_placeholder(&entry.path(), found.is_file(), found.len()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_placeholders_leave_a_directory_empty() {
+        for (file, text, is_empty) in [
+            (".gitkeep", "", true),
+            (".keep", "", true),
+            (".gitignore", "*\n!.gitignore\n", true),
+            (".env", "A=1", false),
+            ("index.html", "", false),
+            (".bin/tool", "", false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+            assert_eq!(has_only_placeholders(dir.path()).unwrap(), is_empty, "{file}");
+        }
+    }
 }

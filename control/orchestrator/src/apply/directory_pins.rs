@@ -46,7 +46,7 @@ pub fn sync_service(state: &mut ClusterState, service: &Service) {
         let pins = state.directory_pins.by(By::Service, &service.spec.name);
         let ids = pins.map(|pin| pin.id.clone()).collect();
         remove(state, ids);
-    } else if mounts.any(|mount| directory_pins::written_path(mount).is_some()) {
+    } else if mounts.any(|mount| directory_pins::written_path(mount, state.level()).is_some()) {
         let tasks = state.tasks.by(By::Service, &service.id);
         let live = tasks.filter(|task| local_volumes::is_live(task));
         for node_id in BTreeSet::from_iter(live.map(|task| task.node_id.clone())) {

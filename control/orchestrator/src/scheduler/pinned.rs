@@ -34,7 +34,11 @@ pub fn error(
 /// Like [`error`], for a task that is pinned to a bind-mounted database.
 pub fn directory_error(state: &ClusterState, directory: PinnedDirectory, filter: Filter) -> String {
     format!(
-        "directory {} is on {}, which {}. Choices: {}",
+        "{} {} is on {}, which {}. Choices: {}",
+        match directory.pin.directory.starts_with('/') {
+            true => "directory",
+            false => "volume",
+        },
         directory.pin.directory,
         node_name(directory.node),
         problem(directory.node, filter),

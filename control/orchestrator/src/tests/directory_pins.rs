@@ -4,7 +4,7 @@ use skep_model::*;
 
 use super::script::run_line;
 use super::volume_backups::accept;
-use super::world::{World, node, service_spec, slot_name};
+use super::world::{LEVEL, World, node, service_spec, slot_name};
 use crate::conditions::{Evidence, evaluate, issues};
 use crate::snapshot;
 use crate::state::{By, should_run};
@@ -13,6 +13,8 @@ use crate::volume_data::local_volumes;
 
 const DB: &str = "service create db --image postgres:17 --bind /var/lib/postgresql";
 const PATH: &str = "/var/lib/postgresql";
+/// The nodes of the test world have this volume with options. Here, they bind a local directory.
+const EXTERNAL: &str = "nfs";
 
 /// A swarm whose nodes report each mount of the image `postgres` as a database. `/nfs` is a shared file system.
 struct Swarm(World);
@@ -29,7 +31,7 @@ impl Swarm {
     }
 
     fn new(script: &str) -> Swarm {
-        Swarm::at_level(feature_level::DATABASES, script)
+        Swarm::at_level(LEVEL, script)
     }
 
     fn raise_level(&mut self, level: u32) {
@@ -79,13 +81,13 @@ impl Swarm {
             for task in state.tasks.by(By::LiveOn, &node.id) {
                 let container = &task.spec.container;
                 if container.image.starts_with("postgres") && task.status.state() >= TaskState::Starting {
-                    description
-                        .databases
-                        .extend(container.mounts.iter().map(|mount| DatabaseMount {
-                            task_id: task.id.clone(),
-                            source: local_volumes::expanded(&state, task, mount.source.trim_end_matches('/')),
-                            is_local: !mount.source.starts_with("/nfs"),
-                        }));
+                    let mounts = container.mounts.iter();
+                    let on_host = mounts.filter(|mount| !mount.is_local_volume() || mount.source == EXTERNAL);
+                    description.databases.extend(on_host.map(|mount| DatabaseMount {
+                        task_id: task.id.clone(),
+                        source: local_volumes::expanded(&state, task, mount.source.trim_end_matches('/')),
+                        is_local: !mount.source.starts_with("/nfs"),
+                    }));
                 }
             }
             self.describe(&node.id, description);
@@ -428,6 +430,46 @@ fn a_volume_that_binds_a_directory_counts_as_a_bind_mount() {
         swarm.settle();
         assert_eq!(swarm.run("node active n2;node drain n1").nodes("db"), nodes);
     }
+}
+
+#[test]
+fn an_external_volume_that_binds_a_directory_is_pinned_from_its_level() {
+    let create = format!("service create db --image postgres --volume {EXTERNAL}");
+    let mut old = Swarm::at_level(feature_level::DATABASES, &create);
+    assert_eq!(old.run("node drain n1").nodes("db"), "n2");
+
+    let mut swarm = Swarm::new(&create);
+    swarm.run(&format!(
+        "service update db --image postgres:18;service rm db;{create}"
+    ));
+    assert_eq!(swarm.run("node drain n1").nodes("db"), "waits");
+    let error = swarm.error("db");
+    for part in ["volume nfs is on n1", "skep volume choose nfs node:NODE"] {
+        assert!(error.contains(part), "{error}");
+    }
+    assert_eq!(swarm.choose(EXTERNAL, &on("n2")), Ok(()));
+    assert_eq!(swarm.nodes("db"), "n2");
+}
+
+#[test]
+fn an_external_volume_moves_unless_it_has_one_local_database() {
+    for options in [
+        "--image busybox",
+        "--image postgres --label skep.volume.affinity=false",
+    ] {
+        let mut swarm = Swarm::new(&format!("service create db --volume {EXTERNAL} {options}"));
+        assert_eq!(swarm.run("node drain n1").nodes("db"), "n2", "{options}");
+    }
+    let mut swarm = Swarm::new(&format!("service create db --volume {EXTERNAL}"));
+    swarm.claim("n1", "db.1", EXTERNAL, false);
+    assert!(swarm.0.state.directory_pins.is_empty());
+}
+
+#[test]
+fn an_ordinary_volume_is_left_to_its_record() {
+    let mut swarm = Swarm::new("service create db --volume data");
+    swarm.claim("n1", "db.1", "data", true);
+    assert!(swarm.0.state.directory_pins.is_empty());
 }
 
 #[test]

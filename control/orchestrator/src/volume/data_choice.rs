@@ -89,7 +89,7 @@ pub fn find_directory<'a>(
     state: &'a ClusterState,
     reference: &str,
 ) -> Result<Option<&'a DirectoryPin>, Rejection> {
-    if local_volumes::named(state, reference).next().is_some() {
+    if directory_pins::is_record_name(state, reference) {
         return Ok(None);
     }
     let pins = directory_pins::named(state, reference);

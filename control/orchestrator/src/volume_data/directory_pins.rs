@@ -27,7 +27,7 @@ pub struct PinnedDirectory<'a> {
 /// A directory of the host that a task may write to.
 pub struct Directory<'a> {
     pub mount: &'a Mount,
-    /// The normalized path, with templates expanded.
+    /// The normalized path, or the name of an external volume, with templates expanded.
     pub path: String,
     /// Whether each slot has a path of its own.
     pub is_per_slot: bool,
@@ -144,18 +144,29 @@ fn is_released(state: &ClusterState, pin: &DirectoryPin, spec: &TaskSpec) -> boo
         .is_some_and(|node| added.any(|text| constraint::parse(text).is_ok_and(|new| !new.is_met(node))))
 }
 
-/// Whether the directory has a volume record through `skep.volume.bind-mounts`. That record then pins the task.
+/// Whether a volume record pins the task to the directory. That is the case for an ordinary named volume, and through
+/// `skep.volume.bind-mounts`.
 pub fn is_volume(state: &ClusterState, task: &Task, directory: &Directory) -> bool {
+    if directory.mount.is_local_volume() {
+        let mut records =
+            local_volumes::named_and_used_by(state, &directory.path, &local_volumes::user_of(task));
+        return records.any(|record| record.is_established && record.state() != VolumeState::External);
+    }
     local_volumes::labelled_dirs(state, task).any(|labelled| {
         bind_mounts::is_within(&directory.path, labelled)
             && local_volumes::named(state, labelled).next().is_some()
     })
 }
 
+/// Whether `skep volume choose` takes the name for that of a volume record, and not of a pin.
+pub fn is_record_name(state: &ClusterState, name: &str) -> bool {
+    local_volumes::named(state, name).any(|record| record.state() != VolumeState::External)
+}
+
 /// Returns the directories that the task may write to, except those that are named after its node or its id.
 pub fn directories<'a>(state: &ClusterState, task: &'a Task) -> Vec<Directory<'a>> {
     let directory = |mount: &'a Mount| {
-        let template = written_path(mount).filter(|path| !local_volumes::is_variable(path))?;
+        let template = written_path(mount, state.level()).filter(|path| !local_volumes::is_variable(path))?;
         Some(Directory {
             mount,
             path: normalized(&local_volumes::expanded(state, task, template)),
@@ -165,8 +176,9 @@ pub fn directories<'a>(state: &ClusterState, task: &'a Task) -> Vec<Directory<'a
     task.spec.container.mounts.iter().filter_map(directory).collect()
 }
 
-/// Returns the host path of a writable bind mount, or of a writable volume with `o=bind,device=PATH`.
-pub fn written_path(mount: &Mount) -> Option<&str> {
+/// Returns the host path of a writable bind mount, or of a writable volume with `o=bind,device=PATH`. A volume
+/// without options in the spec may have those on its node, so its name stands for that path.
+pub fn written_path(mount: &Mount, level: u32) -> Option<&str> {
     let driver = &mount.volume.driver;
     let is_bind = |flags: &String| flags.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
     match mount.kind() {
@@ -178,6 +190,7 @@ pub fn written_path(mount: &Mount) -> Option<&str> {
         {
             driver.options.get("device").map(String::as_str)
         }
+        _ if mount.is_local_volume() && level >= feature_level::EXTERNAL_VOLUMES => Some(&mount.source),
         MountKind::Volume | MountKind::Tmpfs => None,
     }
 }
@@ -203,8 +216,7 @@ pub fn named<'a>(state: &'a ClusterState, reference: &str) -> Vec<&'a DirectoryP
 
 /// Returns the command that moves the pin to `node`.
 pub fn choose_command(state: &ClusterState, pin: &DirectoryPin, node: &str) -> String {
-    let has_record = local_volumes::named(state, &pin.directory).next().is_some();
-    let reference = match named(state, &pin.directory).len() == 1 && !has_record {
+    let reference = match named(state, &pin.directory).len() == 1 && !is_record_name(state, &pin.directory) {
         true => &pin.directory,
         false => &pin.id,
     };

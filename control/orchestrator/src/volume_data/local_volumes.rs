@@ -8,6 +8,7 @@ use skep_model::*;
 use skep_template::{TemplateValues, expand};
 
 use super::bind_mounts;
+use crate::errors::suggest;
 use crate::indexed_table::pair;
 use crate::state::*;
 use crate::{constraint, placement_labels};
@@ -228,7 +229,8 @@ pub fn describe_active_job(state: &ClusterState, node_id: &NodeId, volumes: &[St
         let volume = job.first_shared_volume(node_id, volumes)?;
         let kind = job.kind().as_str();
         Some(format!(
-            "a {kind} of {volume} is under way: wait for it ('skep volume job ls'), or end it ('skep volume job cancel {volume}')"
+            "a {kind} of {volume} is under way: wait for it ('skep volume job ls'), or end it ({})",
+            suggest(state.level(), "skep volume job cancel", volume)
         ))
     })
 }

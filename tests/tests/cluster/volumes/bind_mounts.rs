@@ -16,6 +16,9 @@ const LOCAL: &str = "/var/lib/skep/redis";
 /// A ramfs stands in for NFS: neither is a known local type.
 const SHARED: &str = "/var/lib/skep/shared";
 const UPLOADS: &str = "/var/lib/skep/uploads";
+/// The directory of the external volume `bound`.
+const BOUND: &str = "/var/lib/skep/bound";
+const DISK: &str = "/var/lib/skep/disk";
 const REDIS: &str = "databases redis-server --dir /db --appendonly yes --appendfsync always";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -34,6 +37,9 @@ fn run() -> Result<()> {
         fixture.upgrade().context("the upgrade")?;
         fixture.drain().context("a drain")?;
         fixture.recreate().context("a removal and a new service")?;
+        fixture.external().context("an external volume")?;
+        fixture.unmounted().context("a disk that is not mounted")?;
+        fixture.missed().context("a mount above the image's volume")?;
         fixture.choose().context("the loss of the node")
     })();
     result.with_context(|| {
@@ -52,9 +58,13 @@ impl Fixture {
     }
 
     fn create(&self, name: &str, source: &str, program: &str) -> Result<String> {
+        self.create_with(name, &format!("type=bind,src={source},dst=/db"), program)
+    }
+
+    fn create_with(&self, name: &str, mount: &str, program: &str) -> Result<String> {
         self.docker(&format!(
             "service create --detach --quiet --no-resolve-image --name {name} --stop-grace-period 1s \
-             --mount type=bind,src={source},dst=/db {program}"
+             --mount {mount} {program}"
         ))
     }
 
@@ -113,7 +123,7 @@ impl Fixture {
             node.set_agent_options(&[])?;
             node.restart_agent()?;
         }
-        wait::until("feature level 2", TIMEOUT, || {
+        wait::until("the newest feature level", TIMEOUT, || {
             self.manager().skep(&["upgrade", "finish"]).map(Some)
         })?;
         let candidates = || self.manager().skep(&["volume", "choose", LOCAL]);
@@ -143,6 +153,56 @@ impl Fixture {
         self.wait_for_pin("is paused")?;
         self.docker("node update --availability active node2")?;
         self.count(self.cluster.node(2), "3")
+    }
+
+    fn external(&self) -> Result<()> {
+        for node in &self.cluster.nodes {
+            node.exec(&["mkdir", "-m", "777", BOUND])?.ok()?;
+            let create = format!("volume create -o type=none -o o=bind -o device={BOUND} bound");
+            node.engine(&Vec::from_iter(create.split(' ')))?.ok()?;
+        }
+        self.docker("node update --availability pause node2")?;
+        self.create_with("external", "src=bound,dst=/db", REDIS)?;
+        let candidates = || self.manager().skep(&["volume", "choose", "bound"]);
+        self.wait_until_running("external", "node1")?;
+        self.docker("node update --availability active node2")?;
+        wait_for_text("node:node2 (whatever it has at that path", candidates)?;
+        self.docker("node update --availability drain node1")?;
+        wait_for_fault(self.manager(), "volume bound is on node1, which is drained")?;
+        self.docker("node update --availability active node1")?;
+        self.wait_until_running("external", "node1")?;
+        self.docker("service rm external").map(drop)
+    }
+
+    fn unmounted(&self) -> Result<()> {
+        let script = format!(
+            "mkdir -m 777 {DISK}; echo 'tmpfs {DISK} tmpfs nofail,mode=777 0 0' >/run/fstab; \
+             mount --bind /run/fstab /etc/fstab"
+        );
+        self.manager().exec(&["sh", "-ec", &script])?.ok()?;
+        self.create(
+            "late",
+            DISK,
+            &format!("--constraint node.hostname==node1 {REDIS}"),
+        )?;
+        let text = format!("waiting for the disk that /etc/fstab lists at {DISK}");
+        wait_for_text(&text, || self.docker("service ps --no-trunc late"))?;
+        self.manager().exec(&["mount", DISK])?.ok()?;
+        self.wait_until_running("late", "node1")?;
+        self.docker("service rm late").map(drop)
+    }
+
+    fn missed(&self) -> Result<()> {
+        let node = self.manager();
+        node.engine(&["create", "--name", "source", "databases", "true"])?
+            .ok()?;
+        let commit = ["commit", "--change", "VOLUME /db/data", "source", "with-volume"];
+        node.engine(&commit)?.ok()?;
+        let program = "--constraint node.hostname==node1 --user 0 with-volume redis-server --dir /db/data";
+        self.create("missed", UPLOADS, program)?;
+        wait_for_fault(node, "stores nothing in its mount on /db")?;
+        self.docker("service rm missed")?;
+        wait_until_healthy(node)
     }
 
     fn choose(&self) -> Result<()> {

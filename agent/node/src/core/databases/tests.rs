@@ -18,7 +18,8 @@ fn redis(directory: &str, file: &str) -> Database {
         server: Server::Redis,
         directory: directory.into(),
         source: "data".into(),
-        is_in_local_volume: true,
+        storage: Storage::LocalVolume,
+        missed_mount: None,
         files: vec![file.into()],
     }
 }
@@ -228,8 +229,8 @@ fn servers_that_already_run_stay_and_are_named() {
 fn an_old_task_on_another_node_counts_unless_the_volume_is_local() {
     let mut node = Node::new(&[("db.1.new", Phase::Created)]);
     node.edit_task("new", |task| task.is_slot_running_elsewhere = true);
-    node.container("new").databases[0].is_in_local_volume = false;
+    node.container("new").databases[0].storage = Storage::HostDirectory;
     assert_eq!(node.reason(), ErrorReason::DatabaseInSlot);
-    node.container("new").databases[0].is_in_local_volume = true;
+    node.container("new").databases[0].storage = Storage::LocalVolume;
     assert_eq!(node.starts(), ["new"]);
 }

@@ -13,7 +13,7 @@ use skep_model::desired_state::DesiredState;
 use skep_model::{TaskAssignment, TaskId};
 use skep_template::spec::expand_spec;
 
-use super::{Outcome, Worker, may_have_nested_volumes, reject_or_retry, rejected, retry, wait_or_reject};
+use super::{Outcome, Worker, reject_or_retry, rejected, retry, wait_or_reject};
 use crate::io::dynamic_ports;
 
 /// A create that takes longer than this is reported as slow, and is abandoned if its task should stop. The
@@ -55,7 +55,8 @@ impl Worker {
             .mark_data_elsewhere(mounts, &mut creation)
             .await
             .map_err(reject_or_retry)?;
-        if may_have_nested_volumes(&task) {
+        let mut mounts = task.spec.container.mounts.iter();
+        if mounts.any(|mount| mount.is_local_volume() && !mount.read_only) {
             let assignments = self.channels.desired.borrow().assignments.clone();
             self.nested
                 .add_mounts(&assignments, &mut creation, &self.files.mounts_directory(task_id))

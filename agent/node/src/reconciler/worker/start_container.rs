@@ -6,15 +6,13 @@ use std::time::Duration;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP, TIMED_OUT};
 use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
-use skep_model::{ErrorReason, Protocol, TaskAssignment, TaskId, TaskState};
+use skep_model::{ErrorReason, Protocol, TaskAssignment, TaskId, TaskState, feature_level};
 use skep_network::access::core::allow_lists::has_restricted_host_ports;
 use skep_orchestrator::network::dynamic_ports::is_dynamic;
+use skep_orchestrator::volume_data::directory_pins::written_path;
 use skep_volume::identity::prepare::blocking_restore;
 
-use super::{
-    DATA_PLANE_TIMEOUT, Outcome, Worker, may_have_nested_volumes, rejected, retry, uses_host_network,
-    wait_or_reject,
-};
+use super::{DATA_PLANE_TIMEOUT, Outcome, Worker, rejected, retry, uses_host_network, wait_or_reject};
 use crate::core::plan::{LISTEN_DEADLINE_MS, is_gateway};
 use crate::io::container_sockets;
 use crate::reconciler::etc_files::{self, HostsError};
@@ -52,7 +50,8 @@ impl Worker {
             };
         };
         let mounts_dir = self.files.mounts_directory(task_id);
-        if may_have_nested_volumes(task)
+        let mut mounts = task.spec.container.mounts.iter();
+        if mounts.any(|mount| written_path(mount, feature_level::LATEST).is_some())
             && let Err(error) = self
                 .nested
                 .prepare(&assignments, task, &container_id, &mounts_dir)

@@ -11,7 +11,7 @@ use super::lifecycle::{
 use super::removal;
 use super::reports::request_scans;
 use crate::apply::context::{ApplyContext, ApplyResult};
-use crate::errors::{failed_precondition, invalid, not_found};
+use crate::errors::{failed_precondition, invalid, not_found, suggest};
 use crate::state::ClusterState;
 use crate::volume_data::local_volumes;
 use crate::volume_data::records::group::VolumeGroup;
@@ -37,8 +37,9 @@ pub fn choose(state: &mut ClusterState, at: ApplyContext, c: &ChooseVolume) -> A
         .find(|record| lookup::is_being_replaced(&before, record))
     {
         return Err(failed_precondition(format!(
-            "a move or a restore of {} is under way: wait for it, or run 'skep volume job cancel {0}'",
-            record.name
+            "a move or a restore of {} is under way: wait for it, or run {}",
+            record.name,
+            suggest(before.level(), "skep volume job cancel", &record.name)
         )));
     }
     match c.source() {

@@ -8,7 +8,7 @@ use skep_model::api::advice::Advice;
 use skep_model::shell::quote;
 use skep_model::*;
 
-use crate::errors::failed_precondition;
+use crate::errors::{failed_precondition, spelling, suggest};
 use crate::state::{By, ClusterState, node_name, node_removal_advice};
 use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local_volumes;
@@ -269,17 +269,17 @@ pub fn failed_removal_precondition(state: &ClusterState, node_id: &NodeId) -> Op
             && state.nodes.contains_key(&replication.to)
     })?;
     let name = state.name_of_node(node_id);
-    // `apply` returns this text, so quotes in it need a feature level.
-    if let Some(advice) = rejoin_advice(state, node_id, |name| name.into()) {
+    if let Some(advice) = rejoin_advice(state, node_id, spelling(state.level())) {
         return Some(format!("node {name} has volumes, and {advice}"));
     }
     let standby = state.name_of_node(&replication.to);
+    let command = |verb: &str| suggest(state.level(), &format!("skep volume {verb} --from"), name);
     let advice = if has_source(state, node_id, &replication.volumes) {
-        format!("Run 'skep volume move --from {name}' first")
+        format!("Run {} first", command("move"))
     } else if state.may_run(&replication.to) {
-        format!("Run 'skep volume failover --from {name}' first")
+        format!("Run {} first", command("failover"))
     } else {
-        format!("Start {standby}, and run 'skep volume failover --from {name}' first")
+        format!("Start {standby}, and run {} first", command("failover"))
     };
     Some(format!(
         "node {name} has the data of {}, and {standby} has a standby copy. {advice}. To continue without the data, give its services the label skep.volume.replication=false",
