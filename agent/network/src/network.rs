@@ -294,8 +294,12 @@ impl Network {
     ///
     /// # Errors
     /// When the network has stopped, or the confirmation cannot be stored.
-    pub async fn confirm_closures(&self) -> Result<BTreeSet<String>, NetworkError> {
-        Ok(self.request(ReconcilerRequest::Confirm).await??)
+    pub async fn confirm_closures(&self, may_bypass_input: bool) -> Result<BTreeSet<String>, NetworkError> {
+        let confirm = |reply| ReconcilerRequest::Confirm {
+            may_bypass_input,
+            reply,
+        };
+        Ok(self.request(confirm).await??)
     }
 
     /// How full the flow tables are.

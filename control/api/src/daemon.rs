@@ -286,7 +286,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
         Err(page_not_found())
     }
     /// Lets the ports close that have stayed open since an upgrade, and returns them.
-    async fn confirm_closures(&self) -> Result<Vec<String>, ApiError> {
+    async fn confirm_closures(&self, _may_bypass_input: bool) -> Result<Vec<String>, ApiError> {
         Err(page_not_found())
     }
     /// Sends a test alert.

@@ -162,8 +162,8 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("POST", ["skep", "net", "rekey"]) => ok(&RekeyResponse {
             started: api.daemon.rekey().await?,
         }),
-        ("POST", ["skep", "ingress", "confirm"]) => ok(&Confirmed {
-            ports: api.daemon.confirm_closures().await?,
+        ("POST", ["skep", "ingress", "confirm", option @ ..]) => ok(&Confirmed {
+            ports: api.daemon.confirm_closures(option == ["bypass-input"]).await?,
         }),
         ("POST", ["skep", "alert", "test"]) => ok(&api.daemon.test_alert().await?),
         ("POST", ["skep", "ui", "link", duration, access @ ..]) => {

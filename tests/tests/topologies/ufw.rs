@@ -229,6 +229,7 @@ impl Host {
         self.with_rules(&rules, || {
             self.restart_agent("true")?;
             self.expect(INTERNET, &PORTS, DROPPED)?;
+            self.expect_status("port 8081-8082/tcp is open, although ufw denies it")?;
             self.expect(LAN, &PORTS, SERVED)
         })?;
         self.with_rules(&["route reject proto tcp to any port 8080"], || {

@@ -21,7 +21,12 @@ pub enum IngressCommand {
         command: AllowCommand,
     },
     /// Close the ports of this node that have stayed open since an upgrade. `skep status` lists them
-    Confirm,
+    Confirm {
+        /// Also show IPv6 clients' addresses at host ports on a host that filters input. This opens those ports to
+        /// the clients that INPUT refuses
+        #[arg(long)]
+        bypass_input: bool,
+    },
     /// Ban clients from all published ports, on all nodes. Nodes and trusted proxies are never banned
     Deny {
         #[command(subcommand)]
@@ -62,16 +67,17 @@ pub enum Ipv6Command {
 pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
         IngressCommand::Allow { command } => allow(command).await,
-        IngressCommand::Confirm => confirm().await,
+        IngressCommand::Confirm { bypass_input } => confirm(bypass_input).await,
         IngressCommand::Deny { command } => deny::run(command).await,
         IngressCommand::Ipv6 { command } => ipv6(command).await,
     }
 }
 
-async fn confirm() -> anyhow::Result<()> {
-    let Confirmed { ports } = skep_client::post_empty("/skep/ingress/confirm").await?;
+async fn confirm(bypass_input: bool) -> anyhow::Result<()> {
+    let option = if bypass_input { "/bypass-input" } else { "" };
+    let Confirmed { ports } = skep_client::post_empty(&format!("/skep/ingress/confirm{option}")).await?;
     match ports.is_empty() {
-        true => say!("no port of this node waits for a confirmation"),
+        true => say!("no port of this node waits for this confirmation"),
         false => say!("confirmed on this node: {}", ports.join(", ")),
     }
     Ok(())

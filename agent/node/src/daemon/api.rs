@@ -340,8 +340,8 @@ impl NodeDaemon for Daemon {
         status_endpoints::rekey(self).await
     }
 
-    async fn confirm_closures(&self) -> Result<Vec<String>, ApiError> {
-        status_endpoints::confirm_closures(self).await
+    async fn confirm_closures(&self, may_bypass_input: bool) -> Result<Vec<String>, ApiError> {
+        status_endpoints::confirm_closures(self, may_bypass_input).await
     }
 
     async fn test_alert(&self) -> Result<AlertTest, ApiError> {

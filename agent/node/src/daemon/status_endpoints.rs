@@ -121,9 +121,9 @@ pub async fn rekey(daemon: &Daemon) -> Result<bool, ApiError> {
     started.map_err(|error| errors::error(503, chain(&error)))
 }
 
-pub async fn confirm_closures(daemon: &Daemon) -> Result<Vec<String>, ApiError> {
+pub async fn confirm_closures(daemon: &Daemon, may_bypass_input: bool) -> Result<Vec<String>, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
-    let ports = network.confirm_closures().await;
+    let ports = network.confirm_closures(may_bypass_input).await;
     ports
         .map(Vec::from_iter)
         .map_err(|error| errors::error(503, chain(&error)))

@@ -14,40 +14,51 @@ use crate::core::problems::Problem;
 pub enum Closure {
     Ufw,
     /// See `host_ports/core/client_addresses.rs`.
-    ProxiedIpv6,
+    ProxiedIpv6 {
+        /// Whether the host filters IPv6 input. The closure would then also admit the clients that it refuses.
+        bypasses_input: bool,
+    },
 }
+
+const PROXIED_IPV6: &str = "proxied-ipv6";
 
 impl Closure {
     /// The key in the stored file. It must never change.
     fn name(self) -> &'static str {
         match self {
             Closure::Ufw => "ufw",
-            Closure::ProxiedIpv6 => "proxied-ipv6",
-        }
-    }
-
-    /// Completes "port 80/tcp is still open, although".
-    fn effect(self) -> &'static str {
-        match self {
-            Closure::Ufw => "a rule of ufw refuses some or all of its clients",
-            Closure::ProxiedIpv6 => {
-                "its container may see IPv6 clients with a private address. Once you confirm, they are refused if it has no IPv6 address, and otherwise keep their own and bypass INPUT"
-            }
+            Closure::ProxiedIpv6 { .. } => PROXIED_IPV6,
         }
     }
 
     /// Says that the `spared` ports wait for a confirmation.
     pub fn problem(self, spared: &BTreeSet<Port>) -> Option<Problem> {
-        let text = format!(
-            "port {} is still open, although {}",
-            describe(spared)?,
-            self.effect()
-        );
-        let advice = Advice::new(
-            "to refuse those clients from now on, run this on that node",
-            "skep ingress confirm",
-        );
-        Some(Problem::warning(FindingId::Unconfirmed, text, advice))
+        const PROXIED: &str = "may show IPv6 clients to its container with a private address";
+        let (effect, remedy, command) = match self {
+            Closure::Ufw => (
+                "is still open, although a rule of ufw refuses some or all of its clients",
+                "to refuse those clients from now on, run this on that node",
+                "skep ingress confirm",
+            ),
+            Closure::ProxiedIpv6 {
+                bypasses_input: false,
+            } => (
+                PROXIED,
+                "to show their own address, or refuse them if the container has no IPv6 address, run this on that node",
+                "skep ingress confirm",
+            ),
+            Closure::ProxiedIpv6 { bypasses_input: true } => (
+                PROXIED,
+                "showing their own address opens the port to the clients that this host's INPUT refuses, as in Swarm. \
+                 First close private ports with ufw deny or an allow list. Then run this on that node",
+                "skep ingress confirm --bypass-input",
+            ),
+        };
+        Some(Problem::warning(
+            FindingId::Unconfirmed,
+            format!("port {} {effect}", describe(spared)?),
+            Advice::new(remedy, command),
+        ))
     }
 }
 
@@ -77,9 +88,13 @@ impl Spared {
         affected.iter().copied().filter(is_spared).collect()
     }
 
-    /// Ends all exceptions, and returns their ports.
-    pub fn confirm(&mut self) -> BTreeSet<String> {
-        self.0.values_mut().flat_map(std::mem::take).collect()
+    /// Ends the exceptions, and returns their ports. Those for IPv6 clients stay if `keeps_proxy`.
+    pub fn confirm(&mut self, keeps_proxy: bool) -> BTreeSet<String> {
+        let ending = self
+            .0
+            .iter_mut()
+            .filter(|(name, _)| !keeps_proxy || *name != PROXIED_IPV6);
+        ending.flat_map(|(_, ports)| std::mem::take(ports)).collect()
     }
 }
 
@@ -103,7 +118,7 @@ mod tests {
         assert_eq!(select(&[]), ports(&[]));
         assert_eq!(select(&[80, 81]), ports(&[80]));
         assert_eq!(serde_json::to_string(&spared).unwrap(), r#"{"ufw":["80/tcp"]}"#);
-        assert_eq!(Vec::from_iter(spared.confirm()), ["80/tcp"]);
+        assert_eq!(Vec::from_iter(spared.confirm(true)), ["80/tcp"]);
         assert_eq!(spared.select(Closure::Ufw, &ports(&[80]), true), ports(&[]));
     }
 

@@ -18,6 +18,8 @@ pub struct Closures {
     saved: Spared,
     /// Whether an earlier build may have served this node's ports.
     has_served: bool,
+    /// Whether a confirmation may admit clients. It is true until the firewall has been read.
+    bypasses_input: bool,
 }
 
 impl Closures {
@@ -38,6 +40,7 @@ impl Closures {
         Self {
             path,
             has_served: stored.is_some(),
+            bypasses_input: true,
             saved: stored.clone().unwrap_or_default(),
             spared: stored.unwrap_or_default(),
         }
@@ -51,19 +54,22 @@ impl Closures {
         affected: &BTreeSet<Port>,
         problems: &mut Problems,
     ) -> BTreeSet<Port> {
+        if let Closure::ProxiedIpv6 { bypasses_input } = closure {
+            self.bypasses_input = bypasses_input;
+        }
         let spared = self.spared.select(closure, affected, self.has_served);
         problems.extend(self.save(self.spared.clone()).err().map(|error| chain(&error)));
         problems.extend(closure.problem(&spared));
         spared
     }
 
-    /// Lets all spared ports close, and returns them.
+    /// Lets the spared ports close, and returns them. Admits no further client, unless `may_bypass_input`.
     ///
     /// # Errors
     /// When the file cannot be written. Nothing changes then.
-    pub fn confirm(&mut self) -> Result<BTreeSet<String>, FileError> {
+    pub fn confirm(&mut self, may_bypass_input: bool) -> Result<BTreeSet<String>, FileError> {
         let mut confirmed = self.spared.clone();
-        let ports = confirmed.confirm();
+        let ports = confirmed.confirm(self.bypasses_input && !may_bypass_input);
         self.save(confirmed.clone())?;
         self.spared = confirmed;
         Ok(ports)
@@ -79,5 +85,31 @@ impl Closures {
             self.saved = spared;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_ebpf_loader::Protocol;
+
+    use super::*;
+
+    #[test]
+    fn a_confirmation_opens_no_port_unasked() {
+        for (bypasses_input, may_bypass, confirmed) in [(true, false, 1), (true, true, 2), (false, false, 2)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let mut closures = Closures::load(dir.path(), false);
+            for (closure, number) in [(Closure::Ufw, 80), (Closure::ProxiedIpv6 { bypasses_input }, 25)] {
+                let protocol = Protocol::Tcp;
+                closures.spare(
+                    closure,
+                    &[Port { protocol, number }].into(),
+                    &mut Problems::default(),
+                );
+            }
+            let ports = closures.confirm(may_bypass).unwrap();
+            assert!(ports.contains("80/tcp") && ports.len() == confirmed, "{ports:?}");
+        }
     }
 }

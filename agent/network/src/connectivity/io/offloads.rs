@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::watch_channel::publish;
+use skep_host::error_format::chain;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -159,12 +160,12 @@ async fn test(setup: &Setup, ready: &watch::Sender<Ready>, node: u32) -> Outcome
         }
         Err(io::ErrorKind::TimedOut.into())
     };
-    match loses_large_packets(|form| send_once(form)).await {
+    match loses_large_packets(send_once).await {
         Ok(false) => Outcome::Passed,
         Ok(true) => Outcome::LargeLost,
         Err(error) if error.kind() == io::ErrorKind::TimedOut => Outcome::TcpLost,
         Err(error) => {
-            tracing::debug!(node, %error, "cannot test the offloads");
+            tracing::debug!(node, error = %chain(&error), "cannot test the offloads");
             Outcome::Untested
         }
     }

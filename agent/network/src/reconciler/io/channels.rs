@@ -28,7 +28,10 @@ use crate::{DesiredNetworkState, NetworkError};
 #[derive(Debug)]
 pub enum ReconcilerRequest {
     ZoneListeners(oneshot::Sender<ZoneServerStatus>),
-    Confirm(oneshot::Sender<Result<BTreeSet<String>, FileError>>),
+    Confirm {
+        may_bypass_input: bool,
+        reply: oneshot::Sender<Result<BTreeSet<String>, FileError>>,
+    },
     Stop(StopRequest),
 }
 

@@ -108,6 +108,8 @@ impl NetworkReconciler {
         self.driver.set_data_plane(None);
         if remove {
             errors.extend(self.driver.disconnect_all().await.err().map(Into::into));
+        } else {
+            self.features.resolvers.hand_over();
         }
         errors.extend(self.features.data_plane.close(remove).err().map(Into::into));
         // An `nft` in the background must not create a table again after its removal.
@@ -125,8 +127,11 @@ impl NetworkReconciler {
                 drop(reply.send(block_in_place(|| self.features.zones.listeners())));
                 ControlFlow::Continue(())
             }
-            Some(ReconcilerRequest::Confirm(reply)) => {
-                drop(reply.send(self.features.closures.confirm()));
+            Some(ReconcilerRequest::Confirm {
+                may_bypass_input,
+                reply,
+            }) => {
+                drop(reply.send(self.features.closures.confirm(may_bypass_input)));
                 self.events.insert(Input::Confirmation);
                 ControlFlow::Continue(())
             }

@@ -117,15 +117,21 @@ pub struct Check {
 pub struct Plan {
     rules: Arc<Rules>,
     pub checks: BTreeMap<Check, Vec<Target>>,
+    /// See [`is_opened_by_accident`].
+    overridden: BTreeSet<Port>,
 }
 
 impl Plan {
     pub fn new(rules: Arc<Rules>, targets: &[Target]) -> Self {
         let mut checks: BTreeMap<Check, Vec<Target>> = BTreeMap::new();
+        let mut overridden = BTreeSet::new();
         let all = &rules.known;
         for target in targets {
             let matching = (0..all.len()).filter(|&at| target.may_match(&all[at]));
             let (routes, others): (Vec<_>, Vec<_>) = matching.partition(|&at| all[at].is_route);
+            if is_opened_by_accident(all, target, &others, &routes) {
+                overridden.insert(target.port);
+            }
             let others = open_by_routes(all, others, &routes);
             for (is_route, mut positions) in [(true, routes), (false, others)] {
                 let end = positions.iter().position(|&at| matches_all(&all[at]));
@@ -139,7 +145,11 @@ impl Plan {
                 }
             }
         }
-        Self { rules, checks }
+        Self {
+            rules,
+            checks,
+            overridden,
+        }
     }
 
     pub fn rules<'a>(&'a self, check: &'a Check) -> impl DoubleEndedIterator<Item = &'a Rule> {
@@ -169,20 +179,23 @@ impl Plan {
         });
     }
 
-    /// The ports that no IPv4 client reaches.
-    pub fn closed(&self) -> BTreeSet<Port> {
+    /// The ports that no IPv4 client reaches, except the swarm's `nodes`.
+    fn closed(&self, nodes: &BTreeSet<IpAddr>) -> BTreeSet<Port> {
+        let admits_none = |rule: &Rule| {
+            rule.refuses() || single_address(rule.source).is_some_and(|one| nodes.contains(&one))
+        };
         let closing = self
             .checks
             .iter()
-            .filter(|(check, _)| self.rules(check).all(Rule::refuses) && self.rules(check).any(matches_all));
+            .filter(|(check, _)| self.rules(check).all(admits_none) && self.rules(check).any(matches_all));
         let targets = closing.flat_map(|(_, targets)| targets);
         let ipv4 = targets.filter(|target| !target.is_ipv6());
         ipv4.map(|target| target.port).collect()
     }
 
-    /// Names the closed ports, and a rule that cannot be applied.
-    pub fn problems(&self) -> impl Iterator<Item = Problem> {
-        let closed = describe(&self.closed()).map(|ports| {
+    /// Names the closed ports, and the rules that cannot be applied or have no effect.
+    pub fn problems(&self, nodes: &BTreeSet<IpAddr>) -> impl Iterator<Item = Problem> + use<> {
+        let closed = describe(&self.closed(nodes)).map(|ports| {
             let text = format!("ufw closes port {ports} to all outside clients");
             let remedy = "if that is intended, unpublish the port or silence this finding. See the rules";
             Problem::warning(
@@ -195,15 +208,37 @@ impl Plan {
             let text = format!("Skep cannot apply this rule to published ports: {rule}");
             Problem::warning(FindingId::UfwRule, text, "move the rule to the chain DOCKER-USER")
         });
-        closed.into_iter().chain(unknown)
+        let overridden = describe(&self.overridden).map(|ports| {
+            let text = format!("port {ports} is open, although ufw denies it, because a route rule allows its container's port");
+            let remedy = "to close it, give its service an allow list, or make the route rule name the public container. \
+                          Otherwise delete the deny rule. See the rules";
+            Problem::warning(FindingId::UfwRule, text, Advice::new(remedy, "ufw status numbered"))
+        });
+        closed.into_iter().chain(unknown).chain(overridden)
     }
+}
+
+/// Whether a route for the container's port opens a host port of another number, which a rule denies to all. Such a
+/// route is usually meant for another container that listens on the same port.
+fn is_opened_by_accident(all: &[Rule], target: &Target, others: &[usize], routes: &[usize]) -> bool {
+    let first = |positions: &[usize]| {
+        positions
+            .iter()
+            .map(|&at| &all[at])
+            .find(|rule| matches_all(rule))
+    };
+    target.forwarded_port != target.port.number
+        && first(others).is_some_and(|rule| rule.refuses() && !rule.ports.is_empty())
+        && first(routes).is_some_and(|rule| {
+            !rule.refuses() && !rule.ports.is_empty() && single_address(rule.destination).is_none()
+        })
 }
 
 /// Lets the `routes` that allow a port or a container override the refusals in `others` that name no source.
 fn open_by_routes(all: &[Rule], mut others: Vec<usize>, routes: &[usize]) -> Vec<usize> {
-    let is_single = |network: IpNet| network.prefix_len() == network.max_prefix_len();
-    let opens =
-        |rule: &Rule| !rule.refuses() && (!rule.ports.is_empty() || rule.destination.is_some_and(is_single));
+    let opens = |rule: &Rule| {
+        !rule.refuses() && (!rule.ports.is_empty() || single_address(rule.destination).is_some())
+    };
     let yields = |at: &usize| all[*at].refuses() && all[*at].source.is_none();
     let opening = Vec::from_iter(routes.iter().copied().filter(|&at| opens(&all[at])));
     if opening.iter().any(|&at| matches_all(&all[at])) {
@@ -214,6 +249,11 @@ fn open_by_routes(all: &[Rule], mut others: Vec<usize>, routes: &[usize]) -> Vec
     others
 }
 
+fn single_address(network: Option<IpNet>) -> Option<IpAddr> {
+    let network = network.filter(|network| network.prefix_len() == network.max_prefix_len());
+    Some(network?.addr())
+}
+
 #[cfg(test)]
 mod tests {
     use skep_ebpf_loader::Protocol;
@@ -222,19 +262,28 @@ mod tests {
 
     /// Returns whether the mesh's port 80 is affected, and whether it is closed. A rule begins with its chain.
     fn effect(rules: &[&str]) -> (bool, bool) {
+        let plan = plan(80, rules);
+        let other_node = IpAddr::from([192, 0, 2, 7]);
+        (
+            !plan.affected().is_empty(),
+            !plan.closed(&[other_node].into()).is_empty(),
+        )
+    }
+
+    /// The container listens on port 80.
+    fn plan(number: u16, rules: &[&str]) -> Plan {
         let saved = String::from_iter(rules.iter().map(|rule| format!("-A ufw-user-{rule}\n")));
         let target = Target {
             port: Port {
                 protocol: Protocol::Tcp,
-                number: 80,
+                number,
             },
             scope: AddressScope::V4,
             is_in_mesh: true,
             forwarded_address: Some([172, 18, 0, 2].into()),
             forwarded_port: 80,
         };
-        let plan = Plan::new(Arc::new(Rules::parse(&saved)), &[target]);
-        (!plan.affected().is_empty(), !plan.closed().is_empty())
+        Plan::new(Arc::new(Rules::parse(&saved)), &[target])
     }
 
     const DENY: &str = "input -p tcp -m tcp --dport 80 -j DROP";
@@ -263,9 +312,22 @@ mod tests {
     }
 
     #[test]
+    fn a_route_that_opens_another_denied_port_is_reported() {
+        const WEB: &str = "forward -p tcp -m tcp --dport 80 -j ACCEPT";
+        const ADMIN: &str = "input -p tcp -m tcp --dport 9080 -j DROP";
+        let is_reported = |number, rules: [&str; 2]| !plan(number, &rules).overridden.is_empty();
+        assert!(is_reported(9080, [ADMIN, WEB]) && !is_reported(80, [DENY, WEB]));
+        for rules in [[ADMIN, ROUTE], ["input -j DROP", WEB], [DENY, WEB], [BAN, WEB]] {
+            assert!(!is_reported(9080, rules), "{rules:?}");
+        }
+    }
+
+    #[test]
     fn a_port_is_closed_only_if_no_client_passes() {
-        let hosts: [(&[&str], bool); 9] = [
+        let hosts: [(&[&str], bool); 11] = [
             (&[DENY], true),
+            (&["input -s 192.0.2.7/32 -j ACCEPT", DENY], true),
+            (&["input -s 192.0.2.8/32 -j ACCEPT", DENY], false),
             (&[BAN, DENY, "input -j ACCEPT"], true),
             (
                 &["input -j ACCEPT", "forward -p tcp -m tcp --dport 80 -j DROP"],

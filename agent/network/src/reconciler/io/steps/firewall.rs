@@ -47,7 +47,10 @@ impl NetworkReconciler {
         let mut direct_ports = DirectPorts::new(&restrictions, locals, routed_ipv6);
         if let Some(ports) = direct_ports.reachable() {
             let closures = &mut self.features.closures;
-            direct_ports.exclude(&closures.spare(Closure::ProxiedIpv6, &ports, &mut run.problems));
+            let closure = Closure::ProxiedIpv6 {
+                bypasses_input: user_rules.input.ipv6,
+            };
+            direct_ports.exclude(&closures.spare(closure, &ports, &mut run.problems));
         }
         direct_ports.forward(&ipv6_servers, &mut ipv6_forwards);
         run.problems.extend(direct_ports.problems());

@@ -36,7 +36,7 @@ impl NetworkReconciler {
                 .closures
                 .spare(Closure::Ufw, &affected, &mut run.problems),
         );
-        run.problems.extend(plan.problems());
+        run.problems.extend(plan.problems(&tables.node_addresses));
         run.problems.extend(targets::restrict_mesh(tables, &plan));
         run.write(&mut self.values.ufw_plan, plan);
     }
