@@ -17,9 +17,9 @@ pub const TESTS: &[Test<Fixture>] = &[slow(
     credentials_reach_pulling_nodes,
 )];
 
-/// Base64 of `shop:correct-horse`.
-const RIGHT: &str = "c2hvcDpjb3JyZWN0LWhvcnNl";
-const PASSWORD: &str = "correct-horse";
+/// Base64 of `shop:correct???horse`. The question marks give another result in base64url, wherever they stand.
+const RIGHT: &str = "c2hvcDpjb3JyZWN0Pz8/aG9yc2U=";
+const PASSWORD: &str = "correct???horse";
 /// How the `X-Registry-Auth` of that user begins: base64 of `{"username":"shop"`.
 const HEADER: &str = "eyJ1c2VybmFtZSI6InNob3Ai";
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-use bollard::auth::DockerCredentials;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures_util::StreamExt;
+use http::HeaderValue;
 
 use super::image_origin::{Origin, origin};
 use super::{Engine, EngineError, INSPECT_TIMEOUT, engine_error, if_exists, with_timeout};
@@ -49,11 +49,21 @@ impl Engine {
         auth: Option<&str>,
         idle_timeout: Duration,
     ) -> Result<(), EngineError> {
-        let docker = self.client("pull", image)?;
+        let login = auth.and_then(login_header);
+        // bollard would encode the login in standard base64. The Engine reads base64url, and pulls without a login
+        // if that fails.
+        let docker = self
+            .client("pull", image)?
+            .with_request_modifier(move |mut request| {
+                if let Some(login) = &login {
+                    request.headers_mut().insert("X-Registry-Auth", login.clone());
+                }
+                request
+            });
         let options = CreateImageOptionsBuilder::default()
             .from_image(&with_tag(image))
             .build();
-        let mut progress = docker.create_image(Some(options), None, auth.and_then(credentials));
+        let mut progress = docker.create_image(Some(options), None, None);
         loop {
             match tokio::time::timeout(idle_timeout, progress.next()).await {
                 Ok(None) => return Ok(()),
@@ -81,14 +91,14 @@ pub fn with_tag(image: &str) -> String {
     }
 }
 
-/// Decodes an `X-Registry-Auth` header, which is base64-encoded JSON. Clients use either base64 alphabet. An
-/// invalid header is treated as no credentials, so that the registry reports what it requires.
-fn credentials(header: &str) -> Option<DockerCredentials> {
-    let bytes = URL_SAFE
+/// Returns an `X-Registry-Auth` header in base64url. Clients use either base64 alphabet. An invalid header is treated
+/// as no credentials, so that the registry reports what it requires.
+fn login_header(header: &str) -> Option<HeaderValue> {
+    let json = URL_SAFE
         .decode(header)
         .or_else(|_| STANDARD.decode(header))
         .ok()?;
-    serde_json::from_slice(&bytes).ok()
+    URL_SAFE.encode(json).parse().ok()
 }
 
 #[cfg(test)]
@@ -114,8 +124,9 @@ mod tests {
     fn auth_header_accepts_both_base64_alphabets() {
         let json = br#"{"username":"u","password":"p??>"}"#;
         for header in [URL_SAFE.encode(json), STANDARD.encode(json)] {
-            assert_eq!(credentials(&header).unwrap().username.as_deref(), Some("u"));
+            assert_eq!(login_header(&header).unwrap(), URL_SAFE.encode(json));
         }
-        assert!(credentials("%").is_none());
+        assert_ne!(URL_SAFE.encode(json), STANDARD.encode(json));
+        assert!(login_header("%").is_none());
     }
 }
