@@ -145,7 +145,7 @@ fn run(_: &()) -> Result<()> {
             "ip link; ip rule; ip route show table all; ip neighbour; iptables -S",
         )?;
         ensure!(
-            ["skep", "proto 83", "169.254."]
+            ["skep", "proto 83", "lookup 2954", "169.254."]
                 .iter()
                 .all(|own| !left.contains(own)),
             "{left}"

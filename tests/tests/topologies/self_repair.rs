@@ -49,6 +49,8 @@ const FAULTS: &[&str] = &[
 pub fn everything_is_restored(fixture: &Fixture) -> Result<()> {
     let node = fixture.cluster.node(1).space()?;
     let before = sh(&node, STATE)?;
+    // systemd-networkd deletes the rules of other protocols.
+    sh(&node, "ip -details rule | grep 'lookup 29548 proto kernel'")?;
     for fault in FAULTS {
         sh(&node, fault)?;
         let restored = eventually("the earlier configuration", || {

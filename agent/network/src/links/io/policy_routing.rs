@@ -42,6 +42,9 @@ impl Links {
             for &(kind, priority) in desired.difference(&present) {
                 let mut request = self.handle.rule().add();
                 *request.message_mut() = rule_message(family, kind, priority);
+                // When systemd-networkd starts, it deletes the rules of all other protocols.
+                let protocol = RuleAttribute::Protocol(RouteProtocol::Kernel);
+                request.message_mut().attributes.push(protocol);
                 let added = request.execute().await;
                 added.map_err(netlink_error("add routing rule", &priority))?;
             }
@@ -149,15 +152,17 @@ fn read_rules(messages: &[RuleMessage], family: AddressFamily) -> Vec<Rule> {
     of_family.map(read).collect()
 }
 
-/// The attributes that identify one of Skep's rules.
+/// The attributes that identify one of Skep's rules. Their tables are Skep's own.
 fn own_attributes(kind: OwnRule) -> Vec<RuleAttribute> {
     let (table, selector) = match kind {
         OwnRule::All => (TABLE, None),
         OwnRule::Forwarded => (ENDPOINT_TABLE, Some(RuleAttribute::Iifname("lo".to_string()))),
         OwnRule::FromResolver => (ENDPOINT_TABLE, Some(RuleAttribute::Source(RESOLVER.into()))),
     };
-    let common = [RuleAttribute::Table(table), RuleAttribute::Protocol(OWN)];
-    common.into_iter().chain(selector).collect()
+    [RuleAttribute::Table(table)]
+        .into_iter()
+        .chain(selector)
+        .collect()
 }
 
 fn rule_message(family: AddressFamily, kind: OwnRule, priority: u32) -> RuleMessage {
