@@ -65,6 +65,12 @@ impl TaskFiles {
         written.on_file("write", &path)
     }
 
+    /// Undoes [`Self::record_docker_stop`].
+    pub fn forget_docker_stop(&self, task_id: &TaskId) -> Result<(), FileError> {
+        let path = self.directory(task_id).join(STOPPED_FILE);
+        default_if_not_found(fs::remove_file(&path)).on_file("remove", &path)
+    }
+
     /// Whether [`Self::record_docker_stop`] was called for the task.
     pub fn has_docker_stop(&self, task_id: &TaskId) -> bool {
         self.directory(task_id).join(STOPPED_FILE).exists()

@@ -7,8 +7,8 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -21,7 +21,6 @@ use skep_docker::engine::Engine;
 use skep_docker::socket::takeover::{self, reload};
 use skep_docker::socket::{live_restore, restart_lock};
 use skep_docker::task_files::TaskFiles;
-use skep_host::core::dockerd::DAEMON_JSON;
 use skep_host::docker_socket::{engine_socket, is_taken};
 use skep_host::io::systemd;
 use skep_host::options::Options;
@@ -42,6 +41,8 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A copy of Docker's settings without `live-restore`.
 const TEMP_SETTINGS: &str = "/run/skep-daemon.json";
+/// A link to the file that the copy hides. If this command is killed, the unit's `ExecStopPost` unmounts that file.
+const HIDDEN_SETTINGS: &str = "/run/skep-daemon.hidden";
 
 /// Returns when no container runs, unless they are meant to outlast this stop.
 ///
@@ -50,7 +51,7 @@ const TEMP_SETTINGS: &str = "/run/skep-daemon.json";
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     // A damaged certificate counts as a membership too.
     let is_member = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
-    if !(is_member || is_taken()) || !systemd::has_stop_job(UNIT).await? || restart_lock::is_held()? {
+    if !(is_member || is_taken()) || !systemd::has_job(UNIT, "stop").await? || restart_lock::is_held()? {
         return Ok(());
     }
     // Otherwise the agent's next request would start Docker again. A start of Docker starts its socket too.
@@ -174,7 +175,8 @@ async fn suspend_live_restore(engine: &Engine) -> anyhow::Result<()> {
     );
     // Turn `live-restore` off by mounting a modified copy over `daemon.json` while Docker reloads it. The
     // real file stays unchanged, because the option must be on again at the next start.
-    let settings = live_restore::render_disabled(Path::new(DAEMON_JSON))?;
+    let path = takeover::settings_file().await?;
+    let settings = live_restore::render_disabled(&path)?;
     let file = File::options()
         .create(true)
         .write(true)
@@ -184,10 +186,14 @@ async fn suspend_live_restore(engine: &Engine) -> anyhow::Result<()> {
     file.and_then(|mut file| file.write_all(settings.as_bytes()))
         .with_context(|| format!("write {TEMP_SETTINGS}"))?;
     let none = None::<&str>;
-    mount(Some(TEMP_SETTINGS), DAEMON_JSON, none, MsFlags::MS_BIND, none)
-        .with_context(|| format!("mount over {DAEMON_JSON}"))?;
+    mount(Some(TEMP_SETTINGS), &path, none, MsFlags::MS_BIND, none)
+        .with_context(|| format!("mount over {}", path.display()))?;
+    let is_linked = succeeded("record the mount", symlink(&path, HIDDEN_SETTINGS)).is_some();
     let reloaded = reload(engine, false).await;
-    umount2(DAEMON_JSON, MntFlags::MNT_DETACH).with_context(|| format!("unmount {DAEMON_JSON}"))?;
+    if is_linked {
+        succeeded("remove the mount's record", fs::remove_file(HIDDEN_SETTINGS));
+    }
+    umount2(&path, MntFlags::MNT_DETACH).with_context(|| format!("unmount {}", path.display()))?;
     fs::remove_file(TEMP_SETTINGS).with_context(|| format!("remove {TEMP_SETTINGS}"))?;
     reloaded
 }

@@ -25,6 +25,8 @@ pub const TESTS: &[Test<Machines>] = &[
         tasks_on_an_old_data_root_are_reported,
     )
     .after("tasks_return_after_a_stop_of_docker"),
+    slow("tasks_that_start_during_a_stop_return", start_during_a_stop)
+        .after("tasks_return_after_a_stop_of_docker"),
 ];
 
 /// systemd refuses a fourth start within a minute, unless the unit is reset.
@@ -168,4 +170,22 @@ fn tasks_on_an_old_data_root_are_reported(machines: &Machines) -> Result<()> {
     machine.sh(START)?;
     wait_for_tasks(machine, "db job web")?;
     machine.sh(&format!("! {is_reported}")).map(drop)
+}
+
+fn start_during_a_stop(machines: &Machines) -> Result<()> {
+    let machine = machines.machine(1);
+    for pause in ["0", "0.3", "0.6", "1"] {
+        machine.sh(&format!(
+            r#"docker service create --detach --no-resolve-image --name late --replicas 4 --restart-condition on-failure \
+                busybox sh -c 'trap "exit 0" TERM; while :; do sleep 1; done'
+            sleep {pause}; systemctl stop docker; {START}"#
+        ))?;
+        swarm::wait_for_replicas(machine, "late", "4/4", DEFAULT_TIMEOUT).context(pause)?;
+        machine
+            .sh("! docker service ps late | grep Complete")
+            .context(pause)?;
+        machine.sh("docker service rm late")?;
+        wait_for(machine, "! docker ps --all | grep ' late\\.'")?;
+    }
+    Ok(())
 }

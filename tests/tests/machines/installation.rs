@@ -11,6 +11,7 @@ pub const TESTS: &[Test<Machines>] = &[
     slow("installation_keeps_docker_user_first", keeps_docker_user_first),
     slow("installation_reads_options_of_a_stopped_docker", stopped_docker),
     slow("installation_refuses_a_second_default_socket", second_socket),
+    slow("installation_edits_the_file_that_dockerd_reads", other_file),
     slow("installation_obeys_policy_rc_d", obeys_policy),
     slow("installation_after_a_removal_resumes_backups", resumes_backups),
     slow("installation_is_purged_with_docker", is_purged_with_docker),
@@ -79,6 +80,26 @@ fn second_socket(machines: &Machines) -> Result<()> {
     // With live-restore, Docker's own Swarm mode would refuse this.
     machine.sh("docker swarm init")?;
     machine.sh(PURGE)?;
+    restart_docker(machine, "")
+}
+
+/// Also kills `skep shutdown` while its copy hides that file.
+fn other_file(machines: &Machines) -> Result<()> {
+    let machine = machines.machine(1);
+    let is_on = "grep '\"live-restore\": true' /root/docker.json && test ! -e /etc/docker/daemon.json";
+    machine.sh("echo '{\"debug\": false}' >/root/docker.json")?;
+    restart_docker(machine, "--config-file /root/docker.json")?;
+    install(machine, "/root/skep.deb")?;
+    machine.sh(is_on)?;
+    // dockerd is paused as soon as the copy is mounted, so that the command waits for the reload.
+    machine.sh("systemctl stop --no-block docker
+        dockerd=$(systemctl show --value --property MainPID docker)
+        timeout 60 sh -c 'until test -L /run/skep-daemon.hidden; do :; done' && kill -STOP $dockerd
+        systemctl kill --kill-who=control --signal=KILL docker
+        kill -CONT $dockerd; systemctl stop docker")?;
+    machine.sh(is_on)?;
+    machine.sh("systemctl reset-failed docker; systemctl start docker")?;
+    machine.sh(&format!("{PURGE}; ! grep live-restore /root/docker.json"))?;
     restart_docker(machine, "")
 }
 

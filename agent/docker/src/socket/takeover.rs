@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use skep_common::default_if_not_found;
-use skep_host::core::dockerd::DAEMON_JSON;
+use skep_host::core::dockerd::CommandLine;
 use skep_host::core::unit_environment::is_comment;
 use skep_host::docker_socket::{
     DEFAULT_SOCKET, DROP_IN, ENGINE_SOCKET, engine_socket, is_taken, swarm_mode_message,
@@ -101,7 +101,7 @@ pub async fn release() -> anyhow::Result<()> {
 /// Fails if [`take`] would refuse for any reason other than Swarm mode.
 pub async fn check() -> anyhow::Result<()> {
     check_host()?;
-    live_restore::check(Path::new(DAEMON_JSON))?;
+    live_restore::check(&settings_file().await?)?;
     check_listen_config().await.map(drop)
 }
 
@@ -113,10 +113,14 @@ pub async fn check() -> anyhow::Result<()> {
 /// # Errors
 /// Fails if the settings cannot be changed, or if Docker does not reload them.
 pub async fn remove_live_restore() -> anyhow::Result<()> {
-    if !live_restore::is_configured(Path::new(DAEMON_JSON))? {
+    let path = settings_file().await?;
+    if !live_restore::is_configured(&path)? {
         return Ok(());
     }
-    say!("switching live-restore off in {DAEMON_JSON}: Docker's Swarm mode does not work with it");
+    say!(
+        "switching live-restore off in {}: Docker's Swarm mode does not work with it",
+        path.display()
+    );
     switch_live_restore_off().await
 }
 
@@ -173,7 +177,7 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
 async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
     // Remove nothing if `cluster-store` is set. Up to Engine 20.10, that option enables overlay networks
     // outside of Swarm mode. Their namespaces are not leftovers.
-    let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
+    let settings = fs::read_to_string(settings_file_in(command_line)).unwrap_or_default();
     if command_line.contains("cluster-store") || settings.contains("cluster-store") {
         return Ok(());
     }
@@ -190,7 +194,7 @@ async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
 /// Docker's `data-root`, which holds its images, containers and swarm state.
 pub async fn data_root() -> PathBuf {
     let command_line = dockerd_command().await.unwrap_or_default();
-    let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
+    let settings = fs::read_to_string(settings_file_in(&command_line)).unwrap_or_default();
     parse_data_root(&command_line, &settings)
 }
 
@@ -219,7 +223,7 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
             ..ListenConfig::default()
         });
     }
-    let settings = daemon_json::read(Path::new(DAEMON_JSON))?;
+    let settings = daemon_json::read(&settings_file().await?)?;
     let current = Hosts::read(&dockerd_command().await?, &settings);
     let next = Hosts::read(&next_command("docker.service").await?, &settings);
     // The unit may start dockerd through a script. Only the running process then shows the options.
@@ -266,14 +270,31 @@ pub async fn dockerd_command() -> anyhow::Result<String> {
     }
 }
 
+/// Returns dockerd's `daemon.json`, or the file that its `--config-file` names.
+///
+/// # Errors
+/// See [`dockerd_command`].
+pub async fn settings_file() -> anyhow::Result<PathBuf> {
+    Ok(settings_file_in(&dockerd_command().await?))
+}
+
+fn settings_file_in(command_line: &str) -> PathBuf {
+    let words = command_line.split_whitespace().map(String::from);
+    CommandLine(words.collect()).config_file().into()
+}
+
 /// Enables live-restore, and returns whether it was off in Docker's settings. Without the option, Docker
 /// would stop all containers when it restarts.
 async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::Result<bool> {
     // Docker does not start if an option is set both on the command line and in daemon.json.
     let has_flag = command_line.contains("--live-restore");
-    let was_off = !has_flag && live_restore::enable(Path::new(DAEMON_JSON))?;
+    let path = settings_file_in(command_line);
+    let was_off = !has_flag && live_restore::enable(&path)?;
     if was_off {
-        say!("switched live-restore on in {DAEMON_JSON}: containers keep running while Docker restarts");
+        say!(
+            "switched live-restore on in {}: containers keep running while Docker restarts",
+            path.display()
+        );
     }
     let reloaded = match is_active("docker.service").await? {
         true => reload(engine, true).await,
@@ -281,7 +302,7 @@ async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::
     };
     if let Err(error) = reloaded {
         if was_off {
-            live_restore::remove_option(Path::new(DAEMON_JSON))?;
+            live_restore::remove_option(&path)?;
         }
         return Err(error);
     }
@@ -318,7 +339,7 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
 async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
     let marker = if was_off { LIVE_RESTORE_MARKER } else { "" };
     let before = fs::read_to_string(DROP_IN).unwrap_or_default();
-    let settings = Path::new(DAEMON_JSON);
+    let settings = &settings_file().await?;
     let planned = if opens_own {
         listen_addresses::plan_socket_activation(settings)?
     } else {
@@ -370,7 +391,7 @@ async fn restore_engine_socket(was_running: bool) -> anyhow::Result<()> {
         fs::rename(DROP_IN, RELEASED_DROP_IN).with_context(|| format!("rename {DROP_IN}"))?;
     }
     listen_addresses::restore(
-        Path::new(DAEMON_JSON),
+        &settings_file().await?,
         &fs::read_to_string(RELEASED_DROP_IN).unwrap_or_default(),
     )?;
     let relay = ["disable", "--now", RELAY_UNIT, "skep-docker.service"];
@@ -401,15 +422,17 @@ fn remove(path: Option<&Path>, remove_fn: impl Fn(&Path) -> std::io::Result<()>)
 }
 
 async fn switch_live_restore_off() -> anyhow::Result<()> {
+    let path = settings_file().await?;
     if !is_active("docker.service").await? {
         say!(
-            "live-restore stays on in {DAEMON_JSON}: without it, Docker would stop running containers at its start"
+            "live-restore stays on in {}: without it, Docker would stop running containers at its start",
+            path.display()
         );
         return Ok(());
     }
-    live_restore::disable(Path::new(DAEMON_JSON))?;
+    live_restore::disable(&path)?;
     reload(&Engine::new(engine_socket(None)), false).await?;
-    live_restore::remove_option(Path::new(DAEMON_JSON))
+    live_restore::remove_option(&path)
 }
 
 /// Restarts Docker, and restarts the agent while Docker is stopped. The agent must restart to read the

@@ -39,11 +39,12 @@ pub async fn is_stopping() -> anyhow::Result<bool> {
     Ok(String::from_utf8_lossy(&output.stdout).trim() == "stopping")
 }
 
-/// Whether the unit is being stopped. False during a restart, and if its process has exited by itself.
+/// Whether the unit has a job of this type, such as `stop` or `restart`. A restart is no stop, and a process that has
+/// exited by itself has no job.
 ///
 /// # Errors
 /// Fails if systemd does not list its jobs.
-pub async fn has_stop_job(unit: &str) -> anyhow::Result<bool> {
+pub async fn has_job(unit: &str, kind: &str) -> anyhow::Result<bool> {
     let output = call(&["list-jobs", "--no-legend", "--full", unit]).await?;
     if !output.status.success() {
         bail!(
@@ -55,7 +56,7 @@ pub async fn has_stop_job(unit: &str) -> anyhow::Result<bool> {
     let jobs = String::from_utf8_lossy(&output.stdout);
     Ok(jobs
         .lines()
-        .any(|job| job.split_whitespace().nth(2) == Some("stop")))
+        .any(|job| job.split_whitespace().nth(2) == Some(kind)))
 }
 
 /// A property of a unit, such as `ActiveState`; empty if there is no such unit.

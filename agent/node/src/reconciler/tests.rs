@@ -25,6 +25,7 @@ const SEVERAL_CHECKS: Duration = Duration::from_secs(45);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 const CREATE: &str = "POST /containers/create";
+const START: &str = "POST /containers/web/start";
 
 struct Node {
     engine: ScriptedEngine,

@@ -3,8 +3,6 @@
 
 use super::*;
 
-const START: &str = "POST /containers/web/start";
-
 #[tokio::test(start_paused = true)]
 async fn lost_create_response_causes_no_duplicate_container() {
     let node = Node::start(&[]);

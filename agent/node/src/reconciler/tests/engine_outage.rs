@@ -275,3 +275,33 @@ async fn a_node_serves_again_if_an_announced_stop_does_not_come() {
     sleep(SEVERAL_CHECKS).await;
     assert_eq!(*node.channels.self_report.borrow(), SelfReport::default());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_starts_while_docker_stops_loses_its_result() {
+    let node = Node::start(&[]);
+    node.engine.script().held.insert(START.into());
+    node.assign("web", Assigned, None);
+    node.reaches("web", Starting, SHORT_TIMEOUT).await;
+    sleep(SETTLE_TIME).await;
+    node.channels.reporter().update(SelfReport::record_docker_stop);
+    node.engine.script().held.clear();
+    node.reaches("web", Running, SHORT_TIMEOUT).await;
+    node.engine.script().exits_with_zero = true;
+    node.engine.script().set("web", "exited", "die");
+    node.reaches("web", Shutdown, SHORT_TIMEOUT).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_waits_for_the_end_of_a_stop_keeps_its_result() {
+    let node = Node::start(&[]);
+    sleep(SETTLE_TIME).await;
+    node.setup().files.record_docker_stop(&"web".into()).unwrap();
+    node.channels.reporter().update(SelfReport::record_docker_stop);
+    node.assign("web", Assigned, None);
+    sleep(SHORT_TIMEOUT).await;
+    assert_eq!(node.engine.count(START), 0);
+    node.reaches("web", Running, 2 * SEVERAL_CHECKS).await;
+    node.engine.script().exits_with_zero = true;
+    node.engine.script().set("web", "exited", "die");
+    node.reaches("web", Complete, SHORT_TIMEOUT).await;
+}

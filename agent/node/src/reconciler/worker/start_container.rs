@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use skep_common::blocking::in_place;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP, TIMED_OUT};
 use skep_docker::engine::EngineError;
 use skep_host::error_format::chain;
@@ -33,7 +34,16 @@ fn is_transient(message: &str) -> bool {
     message.ends_with(ADDRESS_IN_USE) || cause.is_some_and(|(_, cause)| cause.contains(TIMED_OUT))
 }
 
+fn docker_stops() -> Outcome {
+    let reason = "Docker is stopping on this node".into();
+    Outcome::Retry { reason }
+}
+
 impl Worker {
+    fn is_docker_stopped(&self) -> bool {
+        self.channels.reporter.subscribe().borrow().is_docker_stopped
+    }
+
     pub(super) async fn start(&self, task_id: &TaskId, container_id: String) -> Outcome {
         if let Err(outcome) = self.await_port_rules(task_id).await {
             return outcome;
@@ -74,10 +84,25 @@ impl Worker {
         if let Err(outcome) = self.finish_etc_files(task_id, &container_id).await {
             return outcome;
         }
+        if self.is_docker_stopped() {
+            return docker_stops();
+        }
+        // An earlier attempt may have left a record, although it started nothing.
+        if let Err(error) = in_place(|| self.files.forget_docker_stop(task_id)) {
+            return Outcome::Retry {
+                reason: chain(&error),
+            };
+        }
         let started = self.engine.start(&container_id).await;
         drop((permit, call));
+        // `docker_stop.rs` records only the containers that ran when the stop began.
+        let is_stopped = self.is_docker_stopped();
+        if is_stopped && let Err(error) = in_place(|| self.files.record_docker_stop(task_id)) {
+            tracing::warn!(error = %chain(&error), "cannot record that the task ends with Docker");
+        }
         match started {
             Ok(()) => Outcome::Inspect(container_id),
+            Err(_) if is_stopped => docker_stops(),
             // The Engine also responds with 404 if one of the container's networks is gone.
             Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
                 Outcome::Inspect(container_id)
