@@ -81,7 +81,7 @@ install_skep() {
 	systemctl daemon-reload
 	[ -n "$before" ] || systemctl --quiet enable skep.service
 	# postinst reports a failure.
-	systemctl restart skep.service || true
+	! skep config >/dev/null 2>&1 || systemctl restart skep.service || true
 	"$here/scripts/postinst" configure "$before"
 }
 

@@ -65,7 +65,7 @@ fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 	# postinst reports a failure.
-	systemctl restart skep.service || true
+	! skep config >/dev/null 2>&1 || systemctl restart skep.service || true
 fi
 %include %{skep_scripts}/postinst
 

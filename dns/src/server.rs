@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -161,6 +162,27 @@ impl Sockets {
             source,
         })?;
         Ok(Self { udp, tcp, local_addr })
+    }
+
+    /// Returns the UDP and the TCP socket.
+    ///
+    /// # Errors
+    /// Fails if the runtime cannot release them.
+    pub fn into_fds(self) -> io::Result<[OwnedFd; 2]> {
+        Ok([self.udp.into_std()?.into(), self.tcp.into_std()?.into()])
+    }
+
+    /// Uses copies of the result of [`Self::into_fds`], which may come from another process.
+    ///
+    /// # Errors
+    /// Fails if the process has too many open files.
+    pub fn from_fds([udp, tcp]: &[OwnedFd; 2]) -> io::Result<Self> {
+        let udp = UdpSocket::from_std(udp.try_clone()?.into())?;
+        Ok(Self {
+            local_addr: udp.local_addr()?,
+            tcp: TcpListener::from_std(tcp.try_clone()?.into())?,
+            udp,
+        })
     }
 }
 

@@ -1,5 +1,5 @@
 //! `skep agent`: starts and stops the agent's components in order, and reports readiness and status to
-//! systemd. Refuses to start if the kernel is unsuitable, or if Docker is missing. Also decides who may use
+//! systemd. Refuses to start if the kernel is unsuitable, or if a new host lacks Docker. Also decides who may use
 //! the API socket.
 //!
 //! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports
@@ -25,9 +25,11 @@ use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_host::error_format::chain;
 use skep_host::io::{process_memory, system, systemd};
 use skep_host::options::Options;
-use skep_manager::Clock;
+use skep_manager::{Clock, Identity, UnlockKey};
 use skep_migrate_common::port_forwarding;
+use skep_model::NodeId;
 use skep_monitoring::DataRoot;
+use skep_network::dns::io::kept_sockets;
 use skep_network::{remove_driver_socket, serve_driver};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -36,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::daemon::{Daemon, report_findings, resume, watch_address};
+use crate::io::kept_unlock_key;
 use crate::socket_relay::relay_socket;
 use crate::state::AgentContext;
 
@@ -59,11 +62,18 @@ const REVERSE_TUNNEL_BACKLOG: usize = 16;
 /// # Errors
 /// The host is unsuitable (the error says how to fix it), or the state directory or a socket cannot be used.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    // Check the state directory's format before anything else, because the following steps write to that
-    // directory.
+    if let Err(error) = kept_sockets::inherit() {
+        tracing::warn!(error = %chain(&error), "cannot take the containers' DNS sockets from systemd");
+    }
+    // Check the state directory's format first, because the following steps write to that directory.
     skep_manager::state_dir::check_format(&options.state_dir)?;
     let docker_socket = docker_socket::engine_socket(options.docker_socket.as_deref());
-    check_host(&docker_socket)?;
+    let stored_id = Identity::stored_node_id(&options.state_dir);
+    check_host(&docker_socket, !matches!(stored_id, Ok(None)))?;
+    let unlock_key = stored_id
+        .ok()
+        .flatten()
+        .and_then(|node_id| take_unlock_key(&node_id));
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     create_private_dir(&options.state_dir)?;
@@ -113,7 +123,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         api_shutdown.clone(),
     );
     let mut api = tokio::spawn(api);
-    let mut work = tokio::spawn(run_daemon(daemon.clone()));
+    let mut work = tokio::spawn(run_daemon(daemon.clone(), unlock_key));
     let ended = tokio::select! {
         _ = terminate.recv() => Ok(None),
         _ = interrupt.recv() => Ok(None),
@@ -138,6 +148,12 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         tracing::info!("API connections are cut");
         api.abort();
     }
+    if let Err(error) = keep_unlock_key(&daemon).await {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "this manager will be locked after its restart"
+        );
+    }
     daemon.shut_down().await;
     if let Err(error) = remove_driver_socket(&options.plugin_dir) {
         tracing::warn!(error = %chain(&error), "the Engine may wait for a driver that is gone");
@@ -145,7 +161,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if let Err(error) = std::fs::remove_file(&options.socket) {
         tracing::warn!(error = %chain(&error), "remove the API socket");
     }
-    let Some(data_root) = ended? else { return Ok(()) };
+    let Some(data_root) = ended? else {
+        return kept_sockets::store().context("give the containers' DNS sockets to systemd");
+    };
     // The task may be running on another thread, and would overwrite the status line.
     work.abort();
     let Err(stopped) = work.await;
@@ -160,6 +178,26 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         _ = interrupt.recv() => Ok(()),
         () = wait_for_swarm_mode_exit(&data_root) => Err(reexec()),
     }
+}
+
+/// Leaves the unlock key to the next agent, but only if systemd is about to start one.
+async fn keep_unlock_key(daemon: &Daemon) -> anyhow::Result<()> {
+    let Some((node_id, key)) = daemon.unlock_key().await else {
+        return Ok(());
+    };
+    if sd_notify::booted()? && systemd::has_job("skep.service", "restart").await? {
+        kept_unlock_key::keep(&node_id, &key)
+            .map_err(|error| anyhow!("use the kernel's keyring: {error}"))?;
+    }
+    Ok(())
+}
+
+fn take_unlock_key(node_id: &NodeId) -> Option<UnlockKey> {
+    // Containers often have no keyring. If that matters, the previous agent has warned.
+    kept_unlock_key::take(node_id).unwrap_or_else(|error| {
+        tracing::debug!(?error, "cannot read the kernel's keyring");
+        None
+    })
 }
 
 fn report_migration_only_status(problem: Option<&str>) {
@@ -190,12 +228,14 @@ fn reexec() -> anyhow::Error {
     tracing::info!("the Docker Engine has left Swarm mode; starting again");
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default();
-    anyhow!(std::process::Command::new(program).args(args).exec()).context("start the agent again")
+    let mut command = std::process::Command::new(program);
+    // The descriptors that this variable counts are closed.
+    anyhow!(command.args(args).env_remove("LISTEN_FDS").exec()).context("start the agent again")
 }
 
 /// Resumes the swarm membership, sends READY to systemd, and keeps the status line up to date.
-async fn run_daemon(daemon: Arc<Daemon>) -> Infallible {
-    resume(&daemon).await;
+async fn run_daemon(daemon: Arc<Daemon>, unlock_key: Option<UnlockKey>) -> Infallible {
+    resume(&daemon, unlock_key).await;
     tokio::spawn(watch_address(daemon.clone()));
     tokio::spawn(report_findings(daemon.clone()));
     // Wait for the network only if Docker is running. Otherwise systemd starts Docker after this agent's
@@ -248,8 +288,8 @@ fn notify(state: &[NotifyState]) {
 }
 
 /// Fails if the agent cannot work on this host. A stopped Engine is not an error, because it may start after
-/// the agent.
-fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
+/// the agent. A member's containers need the agent even while Docker's package is being replaced.
+fn check_host(docker_socket: &Path, is_member: bool) -> anyhow::Result<()> {
     skep_ebpf_loader::check_programs()?;
     if let Err(findings) = skep_ebpf_loader::check_kernel() {
         bail!(
@@ -257,7 +297,7 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
             findings.join("\n  ")
         );
     }
-    if !system::docker_installed(docker_socket) {
+    if !is_member && !system::docker_installed(docker_socket) {
         bail!(
             "Docker is not installed: there is no {} and no dockerd. Install it (Debian: apt-get install docker.io) \
              or name its socket with --docker-socket",

@@ -6,6 +6,7 @@ pub mod container_sockets;
 pub mod dynamic_ports;
 pub mod file_system;
 pub mod interface_record;
+pub mod kept_unlock_key;
 pub mod local_networks;
 pub mod nat;
 pub mod running_containers;

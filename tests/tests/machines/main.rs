@@ -4,7 +4,8 @@
 //! (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
-//! One more stops in the middle of an upgrade (`unpacked_package.rs`), and one stops Docker (`docker_stop.rs`).
+//! One more stops in the middle of an upgrade (`unpacked_package.rs`), one stops Docker (`docker_stop.rs`),
+//! and one restarts the agent (`agent_restart.rs`).
 //! Another has unusual settings when Skep is installed (`installation.rs`).
 //! `maintenance.rs` then compares routine maintenance with Docker Swarm. Last, three machines migrate many stacks
 //! with volumes (`migrate_volume_setups.rs`).
@@ -15,6 +16,7 @@
 //! labelled as the next version, and supports the test-only feature level (`feature_level::TEST_ONLY`).
 //! `SKEP_PACKAGE_BASELINE` names the baseline's package, with which `baseline_upgrade.rs` runs last.
 
+mod agent_restart;
 mod apt_repository;
 mod baseline_upgrade;
 mod boot_rules;
@@ -103,6 +105,7 @@ fn run_main_suite() -> ExitCode {
                 ),
                 suite::run(|| boot(&[0]), unpacked_package::TESTS),
                 suite::run(|| docker_stop::build_fixture(boot(&[0])?), docker_stop::TESTS),
+                suite::run(|| agent_restart::build_fixture(boot(&[0])?), agent_restart::TESTS),
                 suite::run(|| boot(&[0]), boot_rules::TESTS),
                 suite::run(|| boot(&[0]), installation::TESTS),
                 suite::run_without_fixture(maintenance::TESTS),

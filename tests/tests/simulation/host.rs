@@ -243,7 +243,7 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
     );
     // On the runtime's worker, because the checks run when the worker has nothing to do.
     tokio::spawn(async move {
-        tokio::join!(api, resume(&daemon));
+        tokio::join!(api, resume(&daemon, None));
         daemon.shut_down().await;
         assert!(
             !matches!(daemon.membership(), Membership::Inactive),

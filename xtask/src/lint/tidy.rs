@@ -52,8 +52,10 @@ const THIS_FILE: &str = "xtask/src/lint/tidy.rs";
 /// Files outside `ebpf/` that may use `unsafe`. Each makes a call that no crate wraps, or replaces functions
 /// of the C library for the simulation.
 const UNSAFE_ALLOWED: &[&str] = &[
-    "agent/cli/src/commands/network_test/segmentation.rs",
+    "agent/network/src/connectivity/io/segmentation.rs",
+    "agent/network/src/dns/io/kept_sockets.rs",
     "agent/network/src/io/async_fd.rs",
+    "agent/volume/src/local/unmounted_disks.rs",
     "ingress/failover/src/io/thread_priority.rs",
     "tests/fuzz/src/coverage.rs",
     "tests/fuzz/src/memory.rs",

@@ -9,6 +9,7 @@ use skep_api::ApiError;
 use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
 use skep_manager::{Identity, MemberInfo, RunError, RunningManager, UnlockKey, state_dir};
+use skep_model::NodeId;
 use skep_model::desired_state::DesiredState;
 
 use super::errors::error;
@@ -18,11 +19,22 @@ use crate::member::{KeptNetwork, Member, StartParams};
 
 /// Resumes the stored membership. The node acts on its cached assignments at once. If the node is a manager,
 /// the manager starts concurrently, and a failed start is retried forever. A locked manager waits for its
-/// key. If the stored state is damaged, the agent still runs and reports the problem, because the node's
+/// key, unless `unlock` has it. If the stored state is damaged, the agent still runs and reports the problem, because the node's
 /// tasks need the agent.
-pub async fn resume(daemon: &Arc<Daemon>) {
+pub async fn resume(daemon: &Arc<Daemon>, unlock: Option<UnlockKey>) {
     let mut slot = daemon.lock_member().await;
-    resume_membership(daemon, None, &mut slot).await;
+    resume_membership(daemon, unlock, &mut slot).await;
+}
+
+impl Daemon {
+    /// Returns this node's id and its current unlock key, if it is a manager with autolock.
+    pub async fn unlock_key(&self) -> Option<(NodeId, UnlockKey)> {
+        let slot = self.lock_member().await;
+        let member = slot.as_ref()?;
+        // The role's task reports a damaged key.
+        let key = unlock_key_of(member).ok()??;
+        Some((member.channels().identity.borrow().node_id.clone(), key))
+    }
 }
 
 /// See [`resume`]. `unlock` is the key for a locked manager.

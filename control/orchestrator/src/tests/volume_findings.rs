@@ -277,3 +277,20 @@ fn the_advice_for_a_returned_host_names_the_volume_that_it_lacks() {
         assert!(advice.last_resort.unwrap().command.ends_with("node:n3"));
     }
 }
+
+#[test]
+fn the_advice_for_a_manager_with_autolock_is_to_unlock_it() {
+    let mut world = world();
+    run_line(&mut world, "node down n1");
+    for (key, raft_id, is_unlock) in [("key", 7, true), ("key", 0, false), ("", 7, false)] {
+        let mut state = world.state.clone();
+        std::sync::Arc::make_mut(state.cluster.as_mut().unwrap()).unlock_key = key.into();
+        let node = Node {
+            raft_id,
+            ..Node::clone(&state.nodes["n1"])
+        };
+        state.nodes.insert("n1".into(), node.into());
+        let advice = recovery_advice(&state, &"n1".into());
+        assert_eq!(advice.command == "docker swarm unlock", is_unlock, "{advice}");
+    }
+}

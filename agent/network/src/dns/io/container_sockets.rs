@@ -21,6 +21,8 @@ pub enum SandboxError {
     Nft(#[from] ToolError),
     #[error(transparent)]
     Bind(#[from] ServerError),
+    #[error("copy a DNS socket")]
+    Copy(#[from] std::io::Error),
 }
 
 /// Opens the DNS sockets inside the container.

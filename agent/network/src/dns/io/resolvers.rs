@@ -4,12 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_common::backoff::Backoff;
-use skep_dns::{Handle, Table};
+use skep_dns::{Handle, Sockets, Table};
 use skep_host::error_format::chain;
 use skep_model::Assignments;
 use tokio::sync::{Semaphore, watch};
@@ -19,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::dns::core::redirect::Redirect;
 use crate::dns::io::container_sockets::{self, SandboxError};
+use crate::dns::io::kept_sockets;
 use crate::io::namespace;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -48,9 +51,13 @@ struct Shared {
     redirects: Semaphore,
 }
 
+/// A container's UDP and TCP socket, once they are bound. They keep the container's namespace alive.
+type Bound = Arc<Mutex<Option<[OwnedFd; 2]>>>;
+
 struct Resolver {
     client: watch::Sender<IpAddr>,
-    /// The async task that serves DNS. It owns the sockets, which keep the container's namespace alive.
+    bound: Bound,
+    /// The async task that serves DNS.
     _task: AbortOnDropHandle<()>,
 }
 
@@ -99,17 +106,23 @@ impl Resolvers {
             let resolver = self.by_container.entry(number).or_insert_with(|| {
                 let client = watch::Sender::new(local.address.into());
                 let kind = Redirect::of(local, assignments);
-                let task = self
-                    .shared
-                    .clone()
-                    .run(number, local.namespace.clone(), kind, client.subscribe());
+                let bound = Bound::new(kept_sockets::claim(number).into());
+                let (shared, namespace) = (self.shared.clone(), local.namespace.clone());
+                let task = shared.run(number, namespace, bound.clone(), kind, client.subscribe());
                 Resolver {
                     client,
+                    bound,
                     _task: AbortOnDropHandle::new(tokio::spawn(task)),
                 }
             });
             resolver.client.send_replace(local.address.into());
         }
+    }
+
+    /// Stops serving, and leaves the sockets open for the next network.
+    pub fn hand_over(self) {
+        let resolvers = self.by_container.into_iter();
+        kept_sockets::keep(resolvers.filter_map(|(number, one)| Some((number, one.bound.lock().take()?))));
     }
 
     /// One message for each container whose resolver has failed.
@@ -133,12 +146,13 @@ impl Shared {
         self: Arc<Self>,
         number: u32,
         namespace: PathBuf,
+        bound: Bound,
         kind: Redirect,
         client: watch::Receiver<IpAddr>,
     ) {
         let mut backoff = RETRY_BACKOFF;
         loop {
-            let Err(error) = self.serve(number, &namespace, kind, client.clone()).await else {
+            let Err(error) = self.serve(number, &namespace, &bound, kind, client.clone()).await else {
                 return;
             };
             sleep(backoff.next(rand::random())).await;
@@ -156,13 +170,19 @@ impl Shared {
         &self,
         number: u32,
         namespace: &Path,
+        bound: &Bound,
         kind: Redirect,
         client: watch::Receiver<IpAddr>,
     ) -> Result<(), SandboxError> {
         // DNS must work when the container's process starts. Older Engines create the namespace only tens of
         // milliseconds before that, after their network drivers have responded.
         namespace::wait_until_mounted(namespace).await?;
-        let sockets = container_sockets::bind(namespace)?;
+        let known = bound.lock().take();
+        let fds = match known {
+            Some(fds) => fds,
+            None => container_sockets::bind(namespace)?.into_fds()?,
+        };
+        let sockets = Sockets::from_fds(bound.lock().insert(fds))?;
         let serve = async {
             self.server.clone().serve_container(sockets, client).await;
             Ok::<_, SandboxError>(())

@@ -120,6 +120,19 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
     if let Some(advice) = rejoin_advice(state, node_id, quote) {
         return advice;
     }
+    // A locked manager sends nothing, so it looks like a host that is off.
+    let has_autolock = state
+        .cluster
+        .as_ref()
+        .is_some_and(|one| !one.unlock_key.is_empty());
+    let is_manager = state.nodes.get(node_id).is_some_and(|node| node.raft_id != 0);
+    let unless_locked = |advice| match has_autolock && is_manager {
+        true => Advice::new(
+            format!("start {name} again. A manager that has restarted waits for its key; run this there"),
+            "docker swarm unlock",
+        ),
+        false => advice,
+    };
     let mut replications = needed_standbys(state, node_id).peekable();
     if let Some(first) = replications.peek().copied() {
         let is_stuck = replications.all(|replication| propose(state, node_id, &replication.volumes).is_err());
@@ -131,7 +144,7 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
             return candidates::choice_advice(&lead, &VolumeGroup::for_volume(state, record), record, None);
         }
         let explanation = format!("start {name} again; see how old the standby copy is");
-        return Advice::new(explanation, "skep volume replication status").or_last_resort(
+        return unless_locked(Advice::new(explanation, "skep volume replication status")).or_last_resort(
             format!("if {name} stays off, fail over to the standby"),
             "the writes since its last sync",
             format!("skep volume failover --from {name}"),
@@ -157,7 +170,7 @@ pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
         |node| node_removal_advice(node, name),
     );
     let explanation = format!("start {name} again; see the tasks that it had");
-    Advice::new(explanation, format!("docker node ps {name}")).or_last_resort(
+    unless_locked(Advice::new(explanation, format!("docker node ps {name}"))).or_last_resort(
         format!("if {name} is lost for good, {step}"),
         loss,
         removal,
