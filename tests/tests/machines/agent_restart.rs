@@ -19,8 +19,9 @@ const RESTART: &str = "systemctl reset-failed skep; systemctl restart skep";
 const DEPLOY: &str = "docker swarm init
 docker network create --driver overlay --attachable app
 docker service create --quiet --name web --network app skep-test";
-/// Prints one line for each lookup. Unlike nslookup, wget uses the C library, which fails at once on a closed port.
-const RUN_CLIENT: &str = "docker run --detach --name client --network app busybox \
+/// Prints one line for each lookup. glibc does not repeat a query, so each one that is lost shows.
+const RUN_CLIENT: &str = "docker run --detach --name client --network app \
+    --env RES_OPTIONS='attempts:1 timeout:20' busybox \
     sh -c 'while :; do wget -q -O /dev/null http://web/ && echo found; sleep 0.02; done'";
 const WITHOUT_STORE: &str = r"mkdir /run/systemd/system/skep.service.d; cd /run/systemd/system/skep.service.d
 printf '[Service]\nFileDescriptorStoreMax=0\n' >store.conf; systemctl daemon-reload";
@@ -61,7 +62,7 @@ fn lookups(machines: &Machines) -> Result<()> {
     machine.sh(&format!(
         "{WITHOUT_STORE}; {RESTART}; rm store.conf; systemctl daemon-reload"
     ))?;
-    machine.sh("docker logs client 2>&1 | grep 'bad address'")?;
+    wait_for(machine, "docker logs client 2>&1 | grep 'bad address'")?;
     machine.sh("docker rm --force client").map(drop)
 }
 
