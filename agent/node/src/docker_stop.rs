@@ -41,7 +41,8 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A copy of Docker's settings without `live-restore`.
 const TEMP_SETTINGS: &str = "/run/skep-daemon.json";
-/// A link to the file that the copy hides. If this command is killed, the unit's `ExecStopPost` unmounts that file.
+/// A link to Docker's settings file while [`TEMP_SETTINGS`] is mounted over it. If `skep shutdown` is killed, the
+/// `ExecStopPost` of `docker.service` follows the link to remove the mount.
 const HIDDEN_SETTINGS: &str = "/run/skep-daemon.hidden";
 
 /// Returns when no container runs, unless they are meant to outlast this stop.

@@ -4,9 +4,8 @@
 //! (`migrate_by_hand.rs` again). `skep migrate run` is tested at the same time, on a fourth machine
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
-//! One more stops in the middle of an upgrade (`unpacked_package.rs`), one stops Docker (`docker_stop.rs`),
-//! and one restarts the agent (`agent_restart.rs`).
-//! Another has unusual settings when Skep is installed (`installation.rs`).
+//! Single machines then test an interrupted upgrade (`unpacked_package.rs`), stops of Docker (`docker_stop.rs`),
+//! restarts of the agent (`agent_restart.rs`), and installations with unusual settings (`installation.rs`).
 //! `maintenance.rs` then compares routine maintenance with Docker Swarm. Last, three machines migrate many stacks
 //! with volumes (`migrate_volume_setups.rs`).
 //! In a virtual machine, two machines migrate with Docker's routing mesh and an encrypted network

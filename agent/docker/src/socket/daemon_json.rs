@@ -1,4 +1,4 @@
-//! Reads and writes the Docker Engine's settings in `/etc/docker/daemon.json`.
+//! Reads and writes the Docker Engine's settings in `daemon.json`, or in the file that `--config-file` names.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;

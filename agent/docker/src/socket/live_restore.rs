@@ -1,4 +1,4 @@
-//! Switches Docker's option `live-restore` on and off in `/etc/docker/daemon.json`, so that containers keep
+//! Switches Docker's option `live-restore` on and off in dockerd's settings file, so that containers keep
 //! running while Docker restarts. All other settings in the file are kept.
 
 use std::path::Path;

@@ -158,7 +158,7 @@ pub fn is_volume(state: &ClusterState, task: &Task, directory: &Directory) -> bo
     })
 }
 
-/// Whether `skep volume choose` takes the name for that of a volume record, and not of a pin.
+/// Whether `name` refers to a volume record in `skep volume choose`. If not, it may refer to a pin.
 pub fn is_record_name(state: &ClusterState, name: &str) -> bool {
     local_volumes::named(state, name).any(|record| record.state() != VolumeState::External)
 }
@@ -177,7 +177,7 @@ pub fn directories<'a>(state: &ClusterState, task: &'a Task) -> Vec<Directory<'a
 }
 
 /// Returns the host path of a writable bind mount, or of a writable volume with `o=bind,device=PATH`. A volume
-/// without options in the spec may have those on its node, so its name stands for that path.
+/// that has no options in the spec may be an external one that binds a path. From level 3, this returns its name.
 pub fn written_path(mount: &Mount, level: u32) -> Option<&str> {
     let driver = &mount.volume.driver;
     let is_bind = |flags: &String| flags.split(',').any(|flag| matches!(flag, "bind" | "rbind"));

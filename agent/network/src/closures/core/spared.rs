@@ -15,7 +15,7 @@ pub enum Closure {
     Ufw,
     /// See `host_ports/core/client_addresses.rs`.
     ProxiedIpv6 {
-        /// Whether the host filters IPv6 input. The closure would then also admit the clients that it refuses.
+        /// Whether the host filters IPv6 input. A confirmation would then admit the clients that `INPUT` refuses.
         bypasses_input: bool,
     },
 }
