@@ -3,16 +3,18 @@
 //! killed. See `session.rs` for long connections.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::command::{self, Output};
@@ -207,7 +209,21 @@ impl Client {
 /// A background process, such as a load generator or a server. Dropping it kills the process.
 pub struct Background {
     child: Child,
-    stdout: BufReader<ChildStdout>,
+    /// A mutex only so that threads can share a fixture that holds a program.
+    lines: Mutex<Receiver<io::Result<String>>>,
+}
+
+/// Reads a program's output as it comes. A full pipe would block the program, and a load generator would keep
+/// a thread for each later request until the host has no process ids left.
+fn forward_lines(stdout: ChildStdout, lines: &Sender<io::Result<String>>) {
+    let mut stdout = BufReader::new(stdout);
+    loop {
+        let mut line = String::new();
+        let read = stdout.read_line(&mut line);
+        if matches!(read, Ok(0)) || lines.send(read.map(|_| line)).is_err() {
+            return;
+        }
+    }
 }
 
 impl Background {
@@ -215,19 +231,18 @@ impl Background {
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().context("start the client")?;
         let stdout = child.stdout.take().context("the client has no output")?;
+        let (sender, lines) = mpsc::channel();
+        std::thread::spawn(move || forward_lines(stdout, &sender));
         Ok(Self {
             child,
-            stdout: BufReader::new(stdout),
+            lines: Mutex::new(lines),
         })
     }
 
-    /// Waits for the next line that is printed.
+    /// Waits for the next line that is printed. Returns an empty string once the program has exited.
     pub fn line(&mut self) -> Result<String> {
-        let mut line = String::new();
-        self.stdout
-            .read_line(&mut line)
-            .context("read what the client prints")?;
-        Ok(line)
+        let line = self.lines.get_mut().iter().next().transpose();
+        Ok(line.context("read what the client prints")?.unwrap_or_default())
     }
 
     /// Sends SIGTERM to the program.
@@ -253,10 +268,8 @@ impl Background {
 
     /// Waits for the program to exit, and returns its output.
     pub fn output(mut self) -> Result<String> {
-        let mut text = String::new();
-        self.stdout
-            .read_to_string(&mut text)
-            .context("read what the client prints")?;
+        let text: io::Result<String> = self.lines.get_mut().iter().collect();
+        let text = text.context("read what the client prints")?;
         self.child.wait().context("wait for the client")?;
         Ok(text)
     }
@@ -284,6 +297,19 @@ mod tests {
     fn failed(unix_ms: u128, error: &str) -> Reply {
         let text = format!(r#"{{"n":0,"at_ms":0,"unix_ms":{unix_ms},"ms":10,"ok":false,"error":"{error}"}}"#);
         serde_json::from_str(&text).unwrap()
+    }
+
+    #[test]
+    fn unread_output_does_not_block_a_program() {
+        let mut command = Command::new("seq");
+        command.arg("100000");
+        let mut program = Background::spawn(command).unwrap();
+        let exited = crate::until("the exit", Duration::from_secs(60), || {
+            Ok(program.child.try_wait()?)
+        });
+        assert_eq!(program.line().unwrap(), "1\n");
+        assert_eq!(program.output().unwrap().lines().count(), 99_999);
+        assert!(exited.unwrap().0.success());
     }
 
     #[test]
