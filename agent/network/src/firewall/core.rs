@@ -14,6 +14,7 @@ pub(crate) mod iptables_rules;
 pub(crate) mod mark_chains;
 pub(crate) mod nft_events;
 pub(crate) mod nft_listing;
+pub(crate) mod recent_rules;
 pub(crate) mod ruleset;
 pub(crate) mod samples;
 pub(crate) mod stale_flows;

@@ -3,9 +3,7 @@
 
 use std::time::Duration;
 
-/// How long the detour outlasts the last foreign rule. A reload of the firewall removes its rules for a
-/// moment, and must not let clients bypass the new ones.
-const HOLD_TIME: Duration = Duration::from_secs(300);
+use super::recent_rules::RecentRules;
 
 /// The result of a search for foreign rules (`foreign_rules.rs`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,22 +19,21 @@ pub enum Search {
 
 #[derive(Debug, Default)]
 pub struct Detour {
-    /// When a search last found rules. It is `None` while the detour is off.
-    needed_at: Option<Duration>,
+    rules: RecentRules,
 }
 
 impl Detour {
     pub fn is_on(&self) -> bool {
-        self.needed_at.is_some()
+        self.rules.exist()
     }
 
     /// Records a search. `now` is the time since any fixed point.
     pub fn update(&mut self, search: &Search, now: Duration) {
-        self.needed_at = match search {
-            Search::NoRules => self.needed_at.filter(|at| now < *at + HOLD_TIME),
-            Search::Rules(_) | Search::ClosedByDocker { has_rules: true } => Some(now),
-            Search::ClosedByDocker { has_rules: false } => None,
-        };
+        match search {
+            Search::NoRules => self.rules.update(false, now),
+            Search::Rules(_) | Search::ClosedByDocker { has_rules: true } => self.rules.update(true, now),
+            Search::ClosedByDocker { has_rules: false } => self.rules = RecentRules::default(),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::firewall::core::detour::{Detour, Search};
 use crate::firewall::core::docker_user::DockerUser;
 use crate::firewall::core::input_filter::InputSearches;
+use crate::firewall::core::recent_rules::RecentRules;
 use crate::firewall::io::boot::Markers;
 use crate::firewall::io::ufw::Ufw;
 use crate::firewall::io::{foreign_rules, input_filter, iptables};
@@ -17,8 +18,7 @@ use crate::io::tool_error::ToolError;
 pub struct UserRules {
     setting: MeshFirewall,
     detour: Detour,
-    /// Once true, this stays true, so that no port opens while a reload of the firewall removes the rules.
-    has_ipv6_rules: bool,
+    ipv6_rules: RecentRules,
     is_bridge_filtered: bool,
     input: InputSearches,
     pub ufw: Ufw,
@@ -37,7 +37,7 @@ impl UserRules {
         let mut rules = Self {
             setting,
             detour: Detour::default(),
-            has_ipv6_rules: false,
+            ipv6_rules: RecentRules::default(),
             is_bridge_filtered: false,
             input: InputSearches::default(),
             ufw: Ufw::default(),
@@ -61,7 +61,7 @@ impl UserRules {
                     .rules
                     .as_ref()
                     .is_some_and(|rules| rules.may_refuse_ipv4()),
-            has_ipv6_rules: self.has_ipv6_rules,
+            has_ipv6_rules: self.ipv6_rules.exist(),
             is_bridge_filtered: self.is_bridge_filtered,
             awaits_docker: self.awaits_docker,
             input: self.input.current(),
@@ -99,15 +99,14 @@ impl UserRules {
                 _ => {}
             }
         }
-        if !self.has_ipv6_rules {
-            self.has_ipv6_rules = iptables::has_ipv6_user_rules().await?;
-        }
+        let has_ipv6_rules = iptables::has_ipv6_user_rules().await?;
+        self.ipv6_rules.update(has_ipv6_rules, self.started_at.elapsed());
         Ok(())
     }
 
     /// Stores for the next boot whether the host has rules.
     pub async fn record(&mut self) -> Result<(), FileError> {
-        let has_rules = self.detour.is_on() || self.has_ipv6_rules;
+        let has_rules = self.detour.is_on() || self.ipv6_rules.exist();
         if !self.awaits_docker && self.recorded != Some(has_rules) {
             let markers = self.markers.clone();
             blocking(move || markers.record(has_rules)).await?;

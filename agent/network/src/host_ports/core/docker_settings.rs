@@ -164,7 +164,7 @@ impl Restrictions<'_> {
                 FindingId::DockerUser,
                 format!("host port {ports}/{protocol} refuses IPv6 clients, because this host's IPv6 rules in DOCKER-USER cannot be applied to it"),
                 Advice::new(
-                    "move the rules to INPUT, and then restart Skep. A service's label skep.ingress.allow also opens its port, but the rules then do not apply. List them",
+                    "say who may connect, in the label skep.ingress.allow of the port's service. Neither these rules nor those in INPUT then apply. List the rules",
                     "ip6tables -S DOCKER-USER",
                 ),
             )
