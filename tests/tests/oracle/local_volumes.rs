@@ -138,7 +138,8 @@ impl Side {
         let shared = "--mount src=shared,dst=/d --publish mode=host,published=8080,target=80 skep-test";
         self.create("left", shared)?;
         self.observe_count("a service has a volume and a host port", "left", "1")?;
-        self.create("right", shared)?;
+        // An identical service would count as a rename, and wait for the data.
+        self.create("right", &format!("--env SIDE=right {shared}"))?;
         self.observe_count("a second one has the same volume name and port", "right", "1")?;
         self.observe_nodes("replicas with a cache spread", "cache", "node1 node2 node3")?;
         self.docker("service rm left right").map(drop)
