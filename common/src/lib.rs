@@ -1,7 +1,7 @@
 //! Helpers that several crates share. This crate knows nothing about swarms.
 //!
 //! - Files: [`disk`] and [`checksummed_file`] write files that survive a power failure. [`FileError`] names
-//!   the file in an error.
+//!   the file in an error. [`text_file`] reads the files that people save.
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
 //! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
 //! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
@@ -23,6 +23,7 @@ pub mod json_lines;
 pub mod limiter;
 mod remove_tree;
 pub mod socket_table;
+pub mod text_file;
 pub mod time_format;
 pub mod version;
 pub mod watch_channel;

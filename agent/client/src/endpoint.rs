@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, bail};
 use serde_json::Value;
+use skep_common::text_file;
 use skep_host::config::ConfigFile;
 use skep_host::options::DEFAULT_SOCKET;
 
@@ -143,7 +144,7 @@ fn read_json(path: &Path) -> anyhow::Result<Value> {
         ErrorKind::PermissionDenied,
     ];
     let context = || format!("read {}", path.display());
-    match fs::read_to_string(path) {
+    match text_file::read(path) {
         Err(error) if absent.contains(&error.kind()) => Ok(Value::Null),
         Ok(text) if text.trim().is_empty() => Ok(Value::Null),
         text => serde_json::from_str(&text.with_context(context)?).with_context(context),

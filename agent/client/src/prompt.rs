@@ -8,6 +8,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::sys::termios::SpecialCharacterIndices::{VEOL, VINTR};
 use nix::sys::termios::{_POSIX_VDISABLE, LocalFlags, SetArg, tcgetattr, tcsetattr};
 use nix::unistd::getpgrp;
+use skep_common::text_file;
 use skep_host::say_error;
 
 /// Fails unless `yes` is set or the user confirms.
@@ -24,8 +25,11 @@ fn prompt(question: &str) -> anyhow::Result<String> {
     if stdin().is_terminal() {
         say_error!("{question}");
     }
-    let mut line = String::new();
-    stdin().read_line(&mut line).context("read standard input")?;
+    let mut line = Vec::new();
+    let read = stdin().lock().read_until(b'\n', &mut line);
+    let line = read
+        .and_then(|_| text_file::decode_exact(&line))
+        .context("read standard input")?;
     Ok(line.trim().to_string())
 }
 

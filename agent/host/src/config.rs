@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command};
+use skep_common::text_file;
 use skep_model::api::setting::{Setting, Source};
 use toml::de::{DeTable, DeValue};
 
@@ -48,7 +49,7 @@ impl ConfigFile {
     pub fn read() -> anyhow::Result<ConfigFile> {
         let named = std::env::var_os("SKEP_CONFIG").map(PathBuf::from);
         let path = named.as_deref().unwrap_or(Path::new(DEFAULT_PATH));
-        match std::fs::read_to_string(path) {
+        match text_file::read(path) {
             Ok(text) => ConfigFile::parse(path, &text),
             Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(ConfigFile::default()),
             Err(error) => Err(error).with_context(|| format!("read {}", path.display())),

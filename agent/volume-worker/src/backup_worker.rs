@@ -59,10 +59,13 @@ fn perform(
     activity: Arc<Activity>,
     runtime: Handle,
 ) -> Result<Value, Error> {
-    let storage: Box<dyn Storage> = match config.location.starts_with('/') {
-        true => Box::new(DirStorage(config.location.clone().into())),
-        false => Box::new(S3::new(config, runtime)?),
+    let open_storage = || -> Result<Box<dyn Storage>, Error> {
+        Ok(match config.location.starts_with('/') {
+            true => Box::new(DirStorage(config.location.clone().into())),
+            false => Box::new(S3::new(config, runtime.clone())?),
+        })
     };
+    let storage = open_storage()?;
     let repository = match &work {
         Work::Exists => return Ok(json!(Repository::exists(&*storage)?)),
         Work::CheckKey => match Repository::with_key(storage, &config.master_key, activity) {
@@ -72,7 +75,13 @@ fn perform(
         Work::Connect {
             password: Some(password),
         } => match Repository::exists(&*storage)? {
-            true => Repository::with_password(storage, password, activity)?,
+            true => match Repository::with_password(storage, password, activity.clone()) {
+                // The password of an older repository may start with the byte order mark of its file.
+                Err(Error::WrongSecret(_)) => {
+                    Repository::with_password(open_storage()?, &format!("\u{feff}{password}"), activity)?
+                }
+                opened => opened?,
+            },
             false => Repository::create(storage, password, activity)?,
         },
         _ => Repository::with_key(storage, &config.master_key, activity)?,
@@ -91,4 +100,31 @@ fn perform(
         }
         Work::Prune { .. } => Value::Null,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_opens_a_repository_that_has_it_with_a_byte_order_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let config = RepositoryAssignment {
+            location: dir.path().display().to_string(),
+            ..RepositoryAssignment::default()
+        };
+        let connect = |password: &str| {
+            let password = Some(password.to_string());
+            perform(
+                &config,
+                Work::Connect { password },
+                Arc::default(),
+                runtime.handle().clone(),
+            )
+        };
+        let created = connect("\u{feff}correct horse").unwrap();
+        assert_eq!(connect("correct horse").unwrap(), created);
+        assert!(matches!(connect("wrong"), Err(Error::WrongSecret(_))));
+    }
 }

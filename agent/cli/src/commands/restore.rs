@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use skep_client::prompt::prompt_hidden;
 use skep_client::restore::{AddressArgs, send};
 use skep_client::{decode, post_long_running};
+use skep_common::text_file;
 use skep_host::say;
 use skep_model::feature_level;
 use skep_model::recovery_requests::ReconnectRequest;
@@ -68,7 +69,7 @@ pub async fn reconnect(manager: String, addresses: AddressArgs) -> anyhow::Resul
 /// because other users can read a command line.
 fn read_key(path: Option<&Path>) -> anyhow::Result<BackupKey> {
     if let Some(path) = path {
-        let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        let text = text_file::read(path).with_context(|| format!("read {}", path.display()))?;
         return BackupKey::parse(&text).with_context(|| path.display().to_string());
     }
     let line = prompt_hidden("Enter the backup key (SKEPKEY-1-...):")?;

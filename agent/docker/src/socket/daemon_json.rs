@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde_json::{Map, Value};
-use skep_common::{default_if_not_found, if_found};
+use skep_common::{default_if_not_found, if_found, text_file};
 
 pub fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
     if text.trim().is_empty() {
@@ -21,7 +21,7 @@ pub fn render(settings: &Map<String, Value>) -> String {
 }
 
 pub fn read(path: &Path) -> anyhow::Result<String> {
-    default_if_not_found(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
+    default_if_not_found(text_file::read_exact(path)).with_context(|| format!("read {}", path.display()))
 }
 
 /// Replaces `daemon.json` atomically, because Docker does not start with a partly written file.

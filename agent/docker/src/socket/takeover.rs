@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use skep_common::default_if_not_found;
+use skep_common::{default_if_not_found, text_file};
 use skep_host::core::dockerd::CommandLine;
 use skep_host::core::unit_environment::is_comment;
 use skep_host::docker_socket::{
@@ -177,7 +177,7 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
 async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
     // Remove nothing if `cluster-store` is set. Up to Engine 20.10, that option enables overlay networks
     // outside of Swarm mode. Their namespaces are not leftovers.
-    let settings = fs::read_to_string(settings_file_in(command_line)).unwrap_or_default();
+    let settings = text_file::read(settings_file_in(command_line)).unwrap_or_default();
     if command_line.contains("cluster-store") || settings.contains("cluster-store") {
         return Ok(());
     }
@@ -194,7 +194,7 @@ async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
 /// Docker's `data-root`, which holds its images, containers and swarm state.
 pub async fn data_root() -> PathBuf {
     let command_line = dockerd_command().await.unwrap_or_default();
-    let settings = fs::read_to_string(settings_file_in(&command_line)).unwrap_or_default();
+    let settings = text_file::read(settings_file_in(&command_line)).unwrap_or_default();
     parse_data_root(&command_line, &settings)
 }
 
@@ -254,7 +254,7 @@ async fn file_with_options() -> anyhow::Result<Option<String>> {
         .chain(environment.iter().map(String::as_str))
         .rev();
     let names_socket = |line: &str| !is_comment(line) && line.contains("unix://");
-    let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.lines().any(names_socket));
+    let has_options = |file: &&str| text_file::read(file).is_ok_and(|text| text.lines().any(names_socket));
     Ok(files.find(has_options).map(String::from))
 }
 

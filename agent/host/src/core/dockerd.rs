@@ -57,8 +57,8 @@ impl CommandLine {
 impl Settings {
     /// `json` is the content of [`CommandLine::config_file`].
     pub fn parse(command: &CommandLine, json: &str) -> Settings {
-        // Some versions of dockerd accept an empty file, a byte order mark, and text after the object.
-        let json = serde_json::Deserializer::from_str(json.trim_start_matches('\u{feff}'));
+        // Some versions of dockerd accept an empty file, and text after the object.
+        let json = serde_json::Deserializer::from_str(json);
         let parsed = json.into_iter::<Value>().next().transpose();
         let is_incomplete = parsed.is_err();
         let file = parsed.ok().flatten().unwrap_or_default();
@@ -138,9 +138,10 @@ mod tests {
 
     #[test]
     fn a_file_is_incomplete_only_if_no_dockerd_accepts_it() {
-        for json in ["\u{feff}{\"iptables\": false}", "{\"iptables\": false}}\n"] {
-            assert_eq!(parse("", json), parse("--iptables=false", ""), "{json}");
-        }
+        assert_eq!(
+            parse("", "{\"iptables\": false}}\n"),
+            parse("--iptables=false", "")
+        );
         assert!(parse("", r#"{"iptables": false,}"#).is_incomplete);
     }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use parking_lot::Mutex;
 use serde_json::Value;
-use skep_common::{FileContext, FileError, default_if_not_found};
+use skep_common::{FileContext, FileError, default_if_not_found, text_file};
 
 use crate::core::dockerd::{CommandLine, DAEMON_JSON, Settings};
 
@@ -25,7 +25,7 @@ impl Process {
     pub fn find() -> Option<Process> {
         // A missing or damaged file leaves the default path of the pid file.
         let stored: Value =
-            serde_json::from_slice(&fs::read(DAEMON_JSON).unwrap_or_default()).unwrap_or_default();
+            serde_json::from_str(&text_file::read(DAEMON_JSON).unwrap_or_default()).unwrap_or_default();
         let lists = [
             stored["pidfile"].as_str().unwrap_or(PID_FILE),
             "/sys/fs/cgroup/system.slice/docker.service/cgroup.procs",
@@ -97,6 +97,6 @@ pub fn settings() -> Result<Settings, FileError> {
 
 fn read(command: &CommandLine) -> Result<Settings, FileError> {
     let path = command.config_file();
-    let json = default_if_not_found(fs::read_to_string(path)).on_file("read", path)?;
+    let json = default_if_not_found(text_file::read(path)).on_file("read", path)?;
     Ok(Settings::parse(command, &json))
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use skep_client::prompt::prompt_hidden;
+use skep_common::text_file;
 use skep_host::say_error;
 use skep_manager::{Clock, new_keys};
 use skep_migrate_common::allow_rule::AllowRule;
@@ -59,9 +60,7 @@ impl SwarmReader {
             nix::unistd::geteuid().is_root(),
             "only root can read the old swarm and the firewall: use sudo"
         );
-        let read = |path: &PathBuf| {
-            std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
-        };
+        let read = |path: &PathBuf| text_file::read(path).with_context(|| format!("read {}", path.display()));
         Ok(SwarmReader {
             unlock_key: source.key_file.as_ref().map(read).transpose()?,
             firewalls: vec![host_rules().await?],

@@ -9,6 +9,7 @@ use hickory_proto::ProtoError;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use skep_common::address::wildcard;
+use skep_common::text_file;
 use skep_dns::core::resolv_conf::parse_nameservers;
 use skep_dns::round_trip_tcp;
 use tokio::net::{TcpStream, UdpSocket};
@@ -61,8 +62,7 @@ impl DnsClient {
         if let Some(address) = address {
             return Ok(DnsClient(vec![address]));
         }
-        let text = tokio::fs::read_to_string(RESOLV_CONF).await;
-        let text = text.map_err(DnsError::ResolvConf)?;
+        let text = text_file::decode(&tokio::fs::read(RESOLV_CONF).await.map_err(DnsError::ResolvConf)?);
         Ok(DnsClient(parse_nameservers(&text, |_| None)))
     }
 

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
 use skep_acme::core::names::{object_name, title};
 use skep_client::output::Output;
+use skep_common::text_file;
 use skep_common::time_format::format_time;
 use skep_host::{say, say_error};
 use skep_model::api::Fallible;
@@ -92,7 +93,7 @@ pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+    text_file::read(path).with_context(|| format!("read {}", path.display()))
 }
 
 fn has_expired(certificate: &Certificate) -> bool {

@@ -1,7 +1,6 @@
 //! `skep gateway dns-challenge`: sets, lists and removes the DNS providers through which certificates are
 //! validated. Each domain has a secret, which `ingress/acme/src/core/dns_challenge.rs` describes.
 
-use std::io::{read_to_string, stdin};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +12,7 @@ use skep_acme::core::dns_challenge::{CLOUDFLARE_API, DnsChallenge, Provider};
 use skep_acme::core::names::{object_name, suffixes};
 use skep_acme::core::tsig::TsigKey;
 use skep_client::output::Output;
+use skep_common::text_file;
 use skep_host::{say, say_error};
 use skep_model::api::certificates::DnsChallengeRow;
 use skep_model::duration;
@@ -134,11 +134,7 @@ pub async fn check_wildcards(wildcards: &[String]) -> anyhow::Result<()> {
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
-    let text = match path.to_str() {
-        Some("-") => read_to_string(stdin()),
-        _ => std::fs::read_to_string(path),
-    };
-    text.with_context(|| format!("read {}", path.display()))
+    text_file::read_or_stdin(path).with_context(|| format!("read {}", path.display()))
 }
 
 fn provider(options: &SetOptions) -> anyhow::Result<Provider> {

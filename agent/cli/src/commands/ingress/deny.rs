@@ -1,10 +1,11 @@
 //! `skep ingress deny`: bans clients from all published ports, and lists and removes the bans.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use skep_client::output::Output;
+use skep_common::text_file;
 use skep_host::say;
 use skep_model::api::ingress::{AddBans, BanInfo, DenyListUpdated, RemoveBans};
 use skep_orchestrator::network::deny_list::{self, MAX_BANS};
@@ -90,10 +91,7 @@ impl Clients {
     fn read(self) -> anyhow::Result<Vec<String>> {
         let mut networks = self.networks;
         if let Some(path) = self.file {
-            let text = match path == Path::new("-") {
-                true => std::io::read_to_string(std::io::stdin()),
-                false => std::fs::read_to_string(&path),
-            };
+            let text = text_file::read_or_stdin(&path);
             let entries = parse_file(&text.with_context(|| format!("read {}", path.display()))?);
             networks.extend(entries.with_context(|| path.display().to_string())?);
         }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use skep_client::output::Format;
 use skep_client::prompt::prompt_hidden;
+use skep_common::text_file;
 use skep_host::{say, say_error, terminal};
 use skep_volume::api::requests::{
     AddPassword, ConfirmPassword, GetRepository, Probe, ProbeResult, Recover, RemoveRepository,
@@ -217,12 +218,15 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))
+    text_file::read(file).with_context(|| format!("read {}", file.display()))
 }
 
 fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
     let password = match file {
-        Some(file) => read(file)?.trim().to_string(),
+        Some(file) => {
+            let text = text_file::read_exact(file).with_context(|| format!("read {}", file.display()))?;
+            text.trim().to_string()
+        }
         None => prompt_hidden("Enter the password of the backups:")?,
     };
     ensure!(

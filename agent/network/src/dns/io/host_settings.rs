@@ -1,11 +1,10 @@
 //! Finds the upstream name servers for names outside the swarm. They come from dockerd's settings or
 //! `/etc/resolv.conf`. `core/resolv_conf.rs` handles the resolv.conf of containers.
 
-use std::fs;
 use std::net::SocketAddr;
 
 use nix::net::if_::if_nametoindex;
-use skep_common::{FileContext, FileError, default_if_not_found};
+use skep_common::{FileContext, FileError, default_if_not_found, text_file};
 use skep_dns::core::resolv_conf::parse_nameservers;
 use skep_host::io::dockerd;
 use skep_model::DnsConfig;
@@ -53,11 +52,32 @@ pub fn defaults() -> Result<DnsConfig, FileError> {
     ))
 }
 
-fn read_servers(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
+fn read_servers(path: &str) -> Result<Vec<SocketAddr>, FileError> {
     let text = read_or_empty(path)?;
     Ok(parse_nameservers(&text, |name| if_nametoindex(name).ok()))
 }
 
-fn read_or_empty(path: &'static str) -> Result<String, FileError> {
-    default_if_not_found(fs::read_to_string(path)).on_file("read", path)
+fn read_or_empty(path: &str) -> Result<String, FileError> {
+    default_if_not_found(text_file::read(path)).on_file("read", path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolv_conf_is_read_as_people_save_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let forms: [&[u8]; 4] = [
+            b"nameserver 192.0.2.1",
+            b"# B\xfcro\nnameserver 192.0.2.1\n",
+            b"\xef\xbb\xbfnameserver 192.0.2.1\r\n",
+            b"; comment\n\nnameserver\t192.0.2.1  \n",
+        ];
+        for bytes in forms {
+            std::fs::write(&file, bytes).unwrap();
+            let servers = read_servers(file.path().to_str().unwrap()).unwrap();
+            assert_eq!(servers, [SocketAddr::from(([192, 0, 2, 1], 53))], "{bytes:?}");
+        }
+    }
 }
