@@ -2,6 +2,7 @@
 //! `/var/run/docker.sock`.
 
 mod daemon_json;
+mod daemon_settings;
 pub mod listen_addresses;
 pub mod live_restore;
 pub mod restart_lock;

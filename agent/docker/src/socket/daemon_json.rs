@@ -6,19 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use anyhow::Context;
-use serde_json::{Map, Value};
 use skep_common::{default_if_not_found, if_found, text_file};
-
-pub fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
-    if text.trim().is_empty() {
-        return Ok(Map::new());
-    }
-    serde_json::from_str(text).context("it is not a JSON object")
-}
-
-pub fn render(settings: &Map<String, Value>) -> String {
-    format!("{:#}\n", Value::Object(settings.clone()))
-}
 
 pub fn read(path: &Path) -> anyhow::Result<String> {
     default_if_not_found(text_file::read_exact(path)).with_context(|| format!("read {}", path.display()))

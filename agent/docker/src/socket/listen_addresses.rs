@@ -5,12 +5,13 @@
 use std::path::Path;
 
 use anyhow::Context;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use skep_host::docker_socket::DEFAULT_SOCKET_PATHS;
 use skep_model::api::advice::Advice;
 use skep_model::shell::single_quoted;
 
-use super::daemon_json::{parse, read, render, replace_or_remove};
+use super::daemon_json::{read, replace_or_remove};
+use super::daemon_settings::Settings;
 
 const HOSTS_KEY: &str = "hosts";
 /// The socket that systemd passes.
@@ -150,38 +151,40 @@ fn is_default_socket(host: &str) -> bool {
 /// Changes the content of `daemon.json` so that dockerd uses systemd's socket. Returns the new content, and
 /// the undo comment for the systemd drop-in. Returns `None` if no change is needed.
 fn with_socket_activation(text: &str) -> anyhow::Result<Option<(String, String)>> {
-    let mut settings = parse(text)?;
-    let before = match settings.get_mut(HOSTS_KEY) {
+    let mut settings = Settings::parse(text)?;
+    let before = match settings.get(HOSTS_KEY)? {
         None => {
-            settings.insert(HOSTS_KEY.to_string(), json!([SYSTEMD_SOCKET]));
+            settings.set(HOSTS_KEY, &json!([SYSTEMD_SOCKET]))?;
             NO_PREVIOUS_HOST.to_string()
         }
-        Some(hosts) => {
+        Some(mut hosts) => {
             let mut all = hosts.as_array_mut().into_iter().flatten();
             let Some(default_host) = all.find(|host| host.as_str().is_some_and(is_default_socket)) else {
                 return Ok(None);
             };
             let before = default_host.as_str().unwrap_or_default().to_string();
             *default_host = json!(SYSTEMD_SOCKET);
+            settings.set(HOSTS_KEY, &hosts)?;
             before
         }
     };
-    Ok(Some((render(&settings), format!("{UNDO_PREFIX}{before}"))))
+    Ok(Some((settings.render(), format!("{UNDO_PREFIX}{before}"))))
 }
 
 /// Undoes [`with_socket_activation`]. Returns `None` if no setting is left in the file.
 fn without_socket_activation(text: &str, before: &str) -> anyhow::Result<Option<String>> {
-    let mut settings: Map<String, Value> = parse(text)?;
+    let mut settings = Settings::parse(text)?;
     if before == NO_PREVIOUS_HOST {
-        if settings.get(HOSTS_KEY) == Some(&json!([SYSTEMD_SOCKET])) {
+        if settings.get(HOSTS_KEY)? == Some(json!([SYSTEMD_SOCKET])) {
             settings.remove(HOSTS_KEY);
         }
-    } else if let Some(hosts) = settings.get_mut(HOSTS_KEY).and_then(Value::as_array_mut)
+    } else if let Some(Value::Array(mut hosts)) = settings.get(HOSTS_KEY)?
         && let Some(host) = hosts.iter_mut().find(|host| **host == json!(SYSTEMD_SOCKET))
     {
         *host = json!(before);
+        settings.set(HOSTS_KEY, &Value::Array(hosts))?;
     }
-    Ok((!settings.is_empty()).then(|| render(&settings)))
+    Ok((!settings.is_empty()).then(|| settings.render()))
 }
 
 /// Returns the content of `daemon.json` that makes dockerd take its socket from systemd. Also returns a
@@ -278,7 +281,8 @@ mod tests {
             assert_eq!(with_socket_activation(&text).unwrap(), None, "a second time");
             let after = without_socket_activation(&text, remark.strip_prefix(UNDO_PREFIX).unwrap()).unwrap();
             let after = after.unwrap_or_default();
-            assert_eq!(parse(&after).unwrap(), parse(before).unwrap());
+            let parse = |text: &str| serde_json::from_str::<Value>(text).ok();
+            assert_eq!(parse(&after), parse(before));
         }
     }
 }

@@ -6,7 +6,8 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::daemon_json::{parse, read, render, replace, replace_or_remove};
+use super::daemon_json::{read, replace, replace_or_remove};
+use super::daemon_settings::Settings;
 
 const LIVE_RESTORE_KEY: &str = "live-restore";
 
@@ -15,29 +16,29 @@ const LIVE_RESTORE_KEY: &str = "live-restore";
 /// # Errors
 /// Fails if the text is not a JSON object, or sets the option to `false`.
 fn with_option(text: &str) -> anyhow::Result<Option<String>> {
-    let mut settings = parse(text)?;
-    match settings.get(LIVE_RESTORE_KEY) {
+    let mut settings = Settings::parse(text)?;
+    match settings.get(LIVE_RESTORE_KEY)? {
         None => {}
         Some(Value::Bool(true)) => return Ok(None),
         Some(_) => {
             bail!("it switches {LIVE_RESTORE_KEY} off, so a restart of Docker would stop all containers")
         }
     }
-    settings.insert(LIVE_RESTORE_KEY.to_string(), Value::Bool(true));
-    Ok(Some(render(&settings)))
+    settings.set(LIVE_RESTORE_KEY, &Value::Bool(true))?;
+    Ok(Some(settings.render()))
 }
 
 /// Removes the option. Returns `None` if no other setting is left.
 fn without_option(text: &str) -> anyhow::Result<Option<String>> {
-    let mut settings = parse(text)?;
+    let mut settings = Settings::parse(text)?;
     settings.remove(LIVE_RESTORE_KEY);
-    Ok((!settings.is_empty()).then(|| render(&settings)))
+    Ok((!settings.is_empty()).then(|| settings.render()))
 }
 
 /// Whether `daemon.json` sets `live-restore`, to either value.
 pub(super) fn is_configured(path: &Path) -> anyhow::Result<bool> {
-    let settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
-    Ok(settings.contains_key(LIVE_RESTORE_KEY))
+    let settings = Settings::parse(&read(path)?).with_context(|| path.display().to_string())?;
+    Ok(settings.get(LIVE_RESTORE_KEY)?.is_some())
 }
 
 /// Returns the error that [`enable`] would return for the file's contents, without changing the file.
@@ -72,9 +73,9 @@ pub fn disable(path: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if the file cannot be read, or is not a JSON object.
 pub fn render_disabled(path: &Path) -> anyhow::Result<String> {
-    let mut settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
-    settings.insert(LIVE_RESTORE_KEY.to_string(), Value::Bool(false));
-    Ok(render(&settings))
+    let mut settings = Settings::parse(&read(path)?).with_context(|| path.display().to_string())?;
+    settings.set(LIVE_RESTORE_KEY, &Value::Bool(false))?;
+    Ok(settings.render())
 }
 
 /// Removes `live-restore` from `daemon.json`. Removes the file if nothing else is in it.
@@ -126,5 +127,24 @@ mod tests {
             assert!(error.contains(reason), "{error}");
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn the_file_is_read_as_people_save_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("daemon.json");
+        let marked = "\u{feff}{\r\n\t\"data-root\" : \"/srv/büro\"\r\n}";
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [marked.as_bytes(), &utf16] {
+            fs::write(&path, bytes).unwrap();
+            assert!(enable(&path).unwrap());
+            let expected = "{\n  \"data-root\": \"/srv/büro\",\n  \"live-restore\": true\n}\n";
+            assert_eq!(fs::read_to_string(&path).unwrap(), expected);
+        }
+        let latin1 = b"{\"data-root\": \"/srv/b\xfcro\"}";
+        fs::write(&path, latin1).unwrap();
+        let error = format!("{:#}", enable(&path).unwrap_err());
+        assert!(error.contains("not valid UTF-8"), "{error}");
+        assert_eq!(fs::read(&path).unwrap(), latin1);
     }
 }
