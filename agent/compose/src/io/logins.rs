@@ -1,7 +1,6 @@
 //! Reads the registry logins of `docker login`, for `--with-registry-auth`.
 
-use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -9,27 +8,22 @@ use anyhow::{Context, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use skep_common::{default_if_not_found, text_file};
+use skep_host::say_error;
 
 use crate::core::image;
 
 /// The key of Docker Hub's login.
 const HUB: &str = "https://index.docker.io/v1/";
 
-/// The docker CLI's `config.json`.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+/// The docker CLI's settings. The lookup follows `GetAuthConfig` in docker/cli cli/config/configfile.
+#[derive(Default)]
 pub struct Logins {
-    auths: BTreeMap<String, StoredLogin>,
-    creds_store: Option<String>,
-    cred_helpers: BTreeMap<String, String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct StoredLogin {
-    /// `USER:PASSWORD` in base64.
-    auth: String,
-    identitytoken: String,
+    /// `config.json`.
+    file: Value,
+    /// `DOCKER_AUTH_CONFIG`, which has the same form and takes precedence.
+    variable: Value,
 }
 
 /// The output of a credential helper (docker/docker-credential-helpers).
@@ -41,11 +35,12 @@ struct HelperLogin {
 }
 
 /// Mirrors `AuthConfig` in moby api/types/registry.
-#[derive(Default, Serialize)]
+#[derive(Default, PartialEq, Serialize)]
 struct Login {
     username: String,
     password: String,
     identitytoken: String,
+    registrytoken: String,
     serveraddress: String,
 }
 
@@ -55,43 +50,92 @@ impl Logins {
         let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from).or(home);
         let path = directory.context("HOME is not set")?.join("config.json");
         let context = || format!("read {}", path.display());
-        match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
-            bytes => serde_json::from_slice(&bytes.with_context(context)?).with_context(context),
-        }
+        let text = default_if_not_found(text_file::read_exact(&path)).with_context(context)?;
+        let variable = parse(&std::env::var("DOCKER_AUTH_CONFIG").unwrap_or_default());
+        Ok(Self {
+            file: parse(&text).with_context(context)?,
+            variable: variable.unwrap_or_else(|error| {
+                say_error!("warning: DOCKER_AUTH_CONFIG is ignored, because it is not JSON: {error}");
+                Value::Null
+            }),
+        })
     }
 
     /// Returns the header `X-Registry-Auth` for the image, or `None` if there is no login for its registry.
     pub fn header(&self, image: &str) -> anyhow::Result<Option<String>> {
-        let server = image::registry(image).unwrap_or(HUB);
-        let login = match self.cred_helpers.get(server).or(self.creds_store.as_ref()) {
-            Some(helper) if !helper.is_empty() => run_helper(helper, server),
-            _ => self.stored(server),
+        let server = match image::registry(image) {
+            None | Some("docker.io" | "index.docker.io") => HUB,
+            Some(host) => host,
         };
-        let Some(mut login) = login.with_context(|| format!("read the login for {server}"))? else {
+        let Some(mut login) = self
+            .find(server)
+            .with_context(|| format!("read the login for {server}"))?
+        else {
             return Ok(None);
         };
         login.serveraddress = server.to_string();
         Ok(Some(URL_SAFE.encode(serde_json::to_vec(&login)?)))
     }
 
-    fn stored(&self, server: &str) -> anyhow::Result<Option<Login>> {
-        let Some(stored) = self
-            .auths
-            .get(server)
-            .or(self.auths.get(&format!("https://{server}")))
-        else {
-            return Ok(None);
-        };
-        let pair = String::from_utf8(STANDARD.decode(&stored.auth)?)?;
-        let (username, password) = pair.split_once(':').unwrap_or_default();
-        Ok(Some(Login {
-            username: username.to_string(),
-            password: password.to_string(),
-            identitytoken: stored.identitytoken.clone(),
-            ..Login::default()
-        }))
+    fn find(&self, server: &str) -> anyhow::Result<Option<Login>> {
+        if let Some(login) = stored(&self.variable, server)? {
+            return Ok(Some(login));
+        }
+        let helper = field(&self.file, "credHelpers")[server].as_str();
+        match helper.or(field(&self.file, "credsStore").as_str()) {
+            None | Some("") => stored(&self.file, server),
+            Some(helper) => run_helper(helper, server),
+        }
     }
+}
+
+/// Parses the first JSON value. The docker CLI accepts an empty file, and text after the value.
+fn parse(text: &str) -> serde_json::Result<Value> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    values.next().unwrap_or(Ok(Value::Null))
+}
+
+/// Returns a field of an object. As in Go, the case of its name does not matter.
+fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
+    let mut fields = object.as_object().into_iter().flatten();
+    let found = fields.find(|(key, _)| key.eq_ignore_ascii_case(name));
+    found.map_or(&Value::Null, |(_, value)| value)
+}
+
+/// Returns the host and port of a key in `auths`, which may be a URL.
+fn host(key: &str) -> &str {
+    let rest = key.split_once("://").map_or(key, |(_, rest)| rest);
+    rest.split_once('/').map_or(rest, |(host, _)| host)
+}
+
+fn stored(config: &Value, server: &str) -> anyhow::Result<Option<Login>> {
+    let auths = field(config, "auths");
+    let mut entries = auths.as_object().into_iter().flatten();
+    let by_host = entries
+        .find(|(key, _)| host(key) == server)
+        .map(|(_, entry)| entry);
+    let Some(entry) = auths.get(server).or(by_host) else {
+        return Ok(None);
+    };
+    let text = |name: &str| field(entry, name).as_str().unwrap_or_default().to_string();
+    let mut login = Login {
+        username: text("username"),
+        password: text("password"),
+        identitytoken: text("identitytoken"),
+        registrytoken: text("registrytoken"),
+        ..Login::default()
+    };
+    // The program `base64` wraps long lines, and Go's decoder skips line ends.
+    let auth = text("auth").replace(['\r', '\n'], "");
+    if !auth.is_empty() {
+        let pair = String::from_utf8(STANDARD.decode(auth).context("its \"auth\" is not base64")?)?;
+        let (username, password) = pair
+            .split_once(':')
+            .context("its \"auth\" is not USER:PASSWORD")?;
+        login.username = username.to_string();
+        login.password = password.trim_matches('\0').to_string();
+    }
+    Ok((login != Login::default()).then_some(login))
 }
 
 fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
@@ -127,17 +171,90 @@ fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
+    /// Returns the login for the image as `USER PASSWORD`.
+    fn find(file: Value, variable: Value, image: &str) -> Option<String> {
+        let header = Logins { file, variable }.header(image).unwrap()?;
+        let login: Value = serde_json::from_slice(&URL_SAFE.decode(header).unwrap()).unwrap();
+        Some(format!(
+            "{} {}",
+            login["username"].as_str()?,
+            login["password"].as_str()?
+        ))
+    }
+
+    fn config(key: &str, pair: &str) -> Value {
+        json!({"auths": {key: {"auth": STANDARD.encode(pair)}}})
+    }
+
     #[test]
     fn a_login_goes_only_to_its_registry() {
-        let config = json!({"auths": {"r.example:5000": {"auth": STANDARD.encode("ci:a:b")}}});
-        let logins: Logins = serde_json::from_value(config).unwrap();
-        let header = logins.header("r.example:5000/web:1").unwrap().unwrap();
-        let login: Value = serde_json::from_slice(&URL_SAFE.decode(header).unwrap()).unwrap();
-        assert_eq!([&login["username"], &login["password"]], ["ci", "a:b"]);
-        assert_eq!(logins.header("shop/web:1").unwrap(), None);
+        for key in [
+            "r.example:5000",
+            "https://r.example:5000/",
+            "http://r.example:5000",
+            "r.example:5000/v2/",
+        ] {
+            let login = |image| find(config(key, "ci:a:b"), Value::Null, image);
+            assert_eq!(login("r.example:5000/web:1").as_deref(), Some("ci a:b"), "{key}");
+            for image in [
+                "shop/web:1",
+                "r.example/web",
+                "r.example:500/web",
+                "r.example:5000.org/web",
+            ] {
+                assert_eq!(login(image), None, "{key} {image}");
+            }
+        }
+        for image in [
+            "web",
+            "shop/web",
+            "docker.io/shop/web",
+            "index.docker.io/shop/web",
+        ] {
+            assert_eq!(
+                find(config(HUB, "u:p"), Value::Null, image).as_deref(),
+                Some("u p"),
+                "{image}"
+            );
+        }
+    }
+
+    #[test]
+    fn config_json_is_read_in_all_its_forms() {
+        let login = |text| find(parse(text).unwrap(), Value::Null, "r.example/web");
+        for text in [
+            r#"{"auths": {"r.example": {"username": "u", "password": "p"}}}"#,
+            r#"{"Auths": {"r.example": {"Auth": "dTpw", "email": null}}, "credsStore": null}"#,
+            r#"{"auths": {"r.example": {"auth": "dT\npw\n", "username": "other"}}}}"#,
+            r#"{"auths": {"https://r.example": {"auth": "eDp5"}, "r.example": {"auth": "dTpw"}}}"#,
+            r#"{"auths": {"r.example": {"auth": "dTpw"}}, "credsStore": "x", "credHelpers": {"r.example": ""}}"#,
+        ] {
+            assert_eq!(login(text).as_deref(), Some("u p"), "{text}");
+        }
+        for text in [
+            "",
+            "\r\n",
+            r#"{"auths": null}"#,
+            r#"{"auths": {"r.example": {}}}"#,
+        ] {
+            assert_eq!(login(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_variable_takes_precedence_for_its_registries() {
+        let login = |key| {
+            find(
+                config("r.example", "file:p"),
+                config(key, "variable:p"),
+                "r.example/web",
+            )
+        };
+        assert_eq!(login("r.example").as_deref(), Some("variable p"));
+        assert_eq!(login("other.example").as_deref(), Some("file p"));
     }
 }
