@@ -25,6 +25,10 @@ pub const TESTS: &[Test<Fixture>] = &[
     gate("compose_accepts_a_stack_file", accepts_a_stack_file),
     slow("compose_protects_volumes", protects_volumes),
     slow(
+        "compose_versions_agree_on_create_host_path",
+        versions_agree_on_create_host_path,
+    ),
+    slow(
         "compose_makes_a_network_attachable_later",
         makes_a_network_attachable_later,
     ),
@@ -174,6 +178,36 @@ fn accepts_a_stack_file(fixture: &Fixture) -> Result<()> {
     until("the removal of the external network", DEFAULT_TIMEOUT, || {
         fixture.docker(&["network", "rm", "exported-outer"]).map(Some)
     })?;
+    Ok(())
+}
+
+fn versions_agree_on_create_host_path(fixture: &Fixture) -> Result<()> {
+    let project = Project::new(fixture, "binds")?;
+    for (mount, is_created) in [
+        ("'/srv/missing:/data'", true),
+        (
+            "{type: bind, source: /srv/missing, target: /data, bind: {create_host_path: true}}",
+            true,
+        ),
+        (
+            "{type: bind, source: /srv/missing, target: /data, bind: {create_host_path: false}}",
+            false,
+        ),
+    ] {
+        project.write(
+            "compose.yaml",
+            &format!("services: {{app: {{image: busybox, volumes: [{mount}]}}}}"),
+        )?;
+        for plugins in ["compose", "compose-oldest"] {
+            let arguments = ["--resolve-image", "never", "--dry-run"];
+            let output = project.deploy_with_config(&target_dir().join(plugins), &arguments)?;
+            let plan = output.stderr.clone() + &output.ok()?;
+            ensure!(
+                plan.contains("if /srv/missing does not exist") == is_created,
+                "{plugins}, {mount}: {plan}"
+            );
+        }
+    }
     Ok(())
 }
 

@@ -13,7 +13,11 @@ use crate::step;
 
 const SEAWEEDFS: &str = "seaweedfs=4.18";
 const TRAEFIK: &str = "traefik=3.7";
-const COMPOSE: &str = "docker-compose=5.5";
+/// Each directory of `target/` with its package. The oldest supported version is that of Debian 13.
+const COMPOSE_PLUGINS: [(&str, &str); 2] = [
+    ("compose", "docker-compose=5.5"),
+    ("compose-oldest", "docker-compose=2.26.1"),
+];
 const DOCKER_CLI: &str = "docker-cli=29";
 pub const CARGO_DEB_VERSION: &str = "3.8.0";
 pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
@@ -106,15 +110,18 @@ pub fn install_traefik() -> Result<()> {
 /// Debian 12 has only Compose 1. With `DOCKER_CONFIG=target/compose`, the docker CLI finds this plugin. It
 /// uses the classic builder, because Compose refuses the Buildx of conda-forge, which reports no version.
 pub fn install_compose() -> Result<()> {
-    conda_forge("compose", COMPOSE)?;
-    Ok(std::os::unix::fs::symlink(
-        "bin",
-        target_dir().join("compose/cli-plugins"),
-    )?)
+    for (directory, package) in COMPOSE_PLUGINS {
+        conda_forge(directory, package)?;
+        std::os::unix::fs::symlink("bin", target_dir().join(directory).join("cli-plugins"))?;
+    }
+    Ok(())
 }
 
 pub fn has_compose() -> bool {
-    target_dir().join("compose/cli-plugins/docker-compose").exists()
+    let plugin = |directory| target_dir().join(directory).join("cli-plugins/docker-compose");
+    COMPOSE_PLUGINS
+        .iter()
+        .all(|(directory, _)| plugin(directory).exists())
 }
 
 pub fn install_docker_cli() -> Result<()> {

@@ -133,7 +133,7 @@ pub struct Mount {
 #[serde(default)]
 pub struct Bind {
     pub propagation: String,
-    /// Current versions of Compose omit the value `true`.
+    /// `None` means `true`. `io/compose.rs` adds the value `false` where Compose omits it.
     pub create_host_path: Option<bool>,
     pub selinux: String,
 }

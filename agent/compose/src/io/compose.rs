@@ -1,18 +1,26 @@
 //! Runs `docker compose`, which reads the project and builds its images.
 
 use std::ffi::OsString;
+use std::io::Write;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, ensure};
-use serde_json::Value;
+use anyhow::{Context, anyhow, ensure};
+use serde_json::{Map, Value};
 use skep_client::endpoint::Endpoint;
 
 use crate::core::project::unescape;
 use crate::options::Options;
 
-const MISSING_PLUGIN: &str = "this command needs the docker CLI with Compose 2.24 or later, \
+const MISSING_PLUGIN: &str = "this command needs the docker CLI with Compose 2.26 or later, \
     but 'docker compose version' fails. \
     Install the package docker-compose-plugin from Docker, or docker-compose from Debian 13 or later";
+
+const NO_ENVIRONMENT: &str = "the variable is not exported, and only Compose 2.27.2 and later \
+    can pass it on from an env file. Export it, or upgrade Compose";
+
+const CREATE_HOST_PATH: &str = "create_host_path";
+/// A project with a bind mount in the short syntax, for which `create_host_path` is true.
+const PROBE: &[u8] = b"services: {probe: {image: probe, volumes: ['/a:/a']}}";
 
 pub struct Compose {
     /// The arguments that select the project.
@@ -42,7 +50,15 @@ impl Compose {
             MISSING_PLUGIN
         );
         let output = self.output(&["config", "--format", "json"], Stdio::inherit())?;
-        unescape(&output).context("read the output of 'docker compose config'")
+        let mut config = unescape(&output).context("read the output of 'docker compose config'")?;
+        let binds = bind_options(&mut config).filter(|bind| !bind.contains_key(CREATE_HOST_PATH));
+        let omitted: Vec<_> = binds.collect();
+        if !omitted.is_empty() && omits_false()? {
+            for bind in omitted {
+                bind.insert(CREATE_HOST_PATH.to_string(), Value::Bool(false));
+            }
+        }
+        Ok(config)
     }
 
     /// Returns the project with its paths as they were written.
@@ -64,7 +80,12 @@ impl Compose {
     /// a value that take precedence over the env files.
     pub fn environment(&self, exported: Option<(&str, &str)>) -> anyhow::Result<String> {
         let arguments = ["config", "--environment"];
-        read_output(self.command(&arguments).envs(exported), &arguments)
+        read_output(self.command(&arguments).envs(exported), &arguments).map_err(|error| {
+            match error.to_string().contains("unknown flag") {
+                true => anyhow!(NO_ENVIRONMENT),
+                false => error,
+            }
+        })
     }
 
     /// Builds the project's images on the manager's Engine.
@@ -94,6 +115,28 @@ impl Compose {
     fn output(&self, arguments: &[&str], stderr: Stdio) -> anyhow::Result<String> {
         read_output(self.command(arguments).stderr(stderr), arguments)
     }
+}
+
+/// Returns the `bind` objects of all mounts in the output of `docker compose config`.
+fn bind_options(config: &mut Value) -> impl Iterator<Item = &mut Map<String, Value>> {
+    let services = config.get_mut("services").and_then(Value::as_object_mut);
+    let services = services.into_iter().flat_map(Map::values_mut);
+    let mounts = services.filter_map(|service| service.get_mut("volumes")?.as_array_mut());
+    mounts
+        .flatten()
+        .filter_map(|mount| mount.get_mut("bind")?.as_object_mut())
+}
+
+/// Returns whether Compose omits `create_host_path: false` from its output. Versions before 5.0 do, and later
+/// ones omit `true`. Some builds report no version, so this asks Compose for a known project.
+fn omits_false() -> anyhow::Result<bool> {
+    let (reader, mut writer) = std::io::pipe()?;
+    writer.write_all(PROBE)?;
+    drop(writer);
+    let arguments = ["config", "--format", "json"];
+    let mut command = Command::new("docker");
+    command.args(["compose", "-p", "probe", "--env-file", "/dev/null", "-f", "-"]);
+    Ok(read_output(command.args(arguments).stdin(reader), &arguments)?.contains(CREATE_HOST_PATH))
 }
 
 /// Runs the command and returns its output. `arguments` names the command in the error.
