@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -84,20 +85,50 @@ pub fn read(pem: &[u8]) -> Result<Certificate, CertificateError> {
     })
 }
 
-/// Concatenates chain and key into the PEM bundle that a gateway receives.
+/// Returns the PEM bundle that a gateway receives: each certificate once, and then the key. `chain` and `key`
+/// may be the same text.
 ///
 /// # Errors
 /// If chain and key cannot be used together.
 pub fn bundle(chain: &str, key: &str) -> Result<(String, Certificate), CertificateError> {
+    let (chain, key) = (separate_blocks(chain), separate_blocks(key));
     let certificate = read(chain.as_bytes())?;
-    let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-    let ders = ders.map_err(|error| CertificateError::Unreadable(error.to_string()))?;
+    let ders = distinct_certificates(&format!("{chain}{key}"))?;
     let secret = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| CertificateError::NoKey)?;
+    let key_label = match secret {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        _ => "PRIVATE KEY",
+    };
+    let blocks = ders.iter().map(|der| Pem::new("CERTIFICATE", der.to_vec()));
+    let blocks = blocks.chain([Pem::new(key_label, secret.secret_der())]);
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    let text: String = blocks.map(|block| pem::encode_config(&block, config)).collect();
     CertifiedKey::from_der(ders, secret, &default_provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => CertificateError::KeyMismatch,
         other => CertificateError::UnsupportedKey(other.to_string()),
     })?;
-    Ok((format!("{}\n{}\n", chain.trim_end(), key.trim()), certificate))
+    Ok((text, certificate))
+}
+
+/// Starts each PEM block on a line of its own, and removes indentation. The parser skips all other blocks,
+/// such as the second one in the output of `cat` if the first file has no final newline.
+fn separate_blocks(text: &str) -> String {
+    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
+    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
+}
+
+/// Returns the certificates in their order, without repetitions. Fails if one of them would be skipped.
+fn distinct_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let mut ders = ders.map_err(|error| CertificateError::Unreadable(error.to_string()))?;
+    if text.matches("CERTIFICATE-----").count() != 2 * ders.len() {
+        let reason = "a block lacks its line BEGIN CERTIFICATE or END CERTIFICATE";
+        return Err(CertificateError::Unreadable(reason.to_string()));
+    }
+    let mut seen = BTreeSet::new();
+    ders.retain(|der| seen.insert(der.to_vec()));
+    Ok(ders)
 }
 
 /// Returns the wildcard that covers a name, such as `*.example.com` for `shop.example.com`. A wildcard stands
@@ -177,5 +208,36 @@ mod tests {
             bundle(&self_signed(&[]).0, &key).unwrap_err(),
             CertificateError::NoName
         );
+    }
+
+    #[test]
+    fn each_certificate_of_a_file_is_served_once() {
+        let ((leaf, key), (issuer, _)) = (self_signed(&["a.example.com"]), self_signed(&["ca"]));
+        let chain = format!("{leaf}{issuer}");
+        let clean = format!("{chain}{key}");
+        let indented = clean.replace('\n', " \n  ");
+        for (chain, key) in [
+            (&chain, &key),
+            (&format!("{}{issuer}", leaf.trim_end()), &key),
+            (&format!("{leaf}\u{feff}{issuer}"), &key),
+            (&format!("subject=a\n{leaf}\n# CA\n{issuer}{leaf}"), &key),
+            (&chain.replace('\n', "\r\n"), &key.replace('\n', "\r\n")),
+            (&indented, &indented),
+            (&clean, &clean),
+            (&leaf, &format!("{}{chain}", key.trim_end())),
+        ] {
+            assert_eq!(bundle(chain, key).unwrap().0, clean, "{chain}");
+        }
+        for damaged in [
+            issuer.replace("-----BEGIN", "----BEGIN"),
+            issuer.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
+            issuer[..100].to_string(),
+        ] {
+            let error = bundle(&format!("{leaf}{damaged}"), &key).unwrap_err();
+            assert!(
+                matches!(error, CertificateError::Unreadable(_)),
+                "{damaged}: {error}"
+            );
+        }
     }
 }
