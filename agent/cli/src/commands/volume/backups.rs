@@ -192,16 +192,23 @@ fn nearest(oldest_first: Vec<&Backup>, at: Option<i64>) -> Option<&Backup> {
 /// Parses a time into Unix nanoseconds. Returns the last nanosecond of the given second, or of the given day
 /// if the text has only a date.
 pub fn parse_time(text: &str, zone: &TimeZone) -> anyhow::Result<i64> {
-    let civil = match text.contains(':') {
-        true => text.parse::<DateTime>(),
-        false => text.parse::<Date>().map(|date| date.at(23, 59, 59, 0)),
+    let civil = match is_date(text) {
+        true => text.parse::<Date>().map(|date| date.at(23, 59, 59, 0)),
+        false => text.parse::<DateTime>(),
     };
+    // The parser of a civil time ignores a time zone in brackets.
+    let civil = civil.ok().filter(|_| !text.contains('['));
     let time = text
         .parse::<Timestamp>()
-        .or_else(|_| zone.to_timestamp(civil?))
-        .ok();
+        .ok()
+        .or_else(|| zone.to_timestamp(civil?).ok());
     let nanos = time.and_then(|time| time.as_second().checked_mul(SECOND)?.checked_add(SECOND - 1));
     nanos.with_context(|| format!("{text:?} is not a time such as 2026-12-23T14:05"))
+}
+
+/// Whether the text has no time of day. The parser of dates accepts one, and ignores it.
+fn is_date(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-')
 }
 
 /// The time since a timestamp in nanoseconds.
@@ -248,7 +255,7 @@ async fn find_recovery_point(
 fn ensure_not_future(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
     // Allow today's date. A date without a time means the end of that day, which is up to 24 hours in the
     // future.
-    let slack = if text.contains(':') { 60 } else { 24 * 3600 };
+    let slack = if is_date(text) { 24 * 3600 } else { 60 };
     let clock = now
         .to_zoned_datetime(zone.clone())
         .strftime("%Y-%m-%dT%H:%M:%S%:z")
@@ -323,6 +330,31 @@ mod tests {
         ];
         assert_eq!(times.map(chosen), [2, 1, 2, 2, 0]);
         assert!(parse_time("yesterday", &zone).is_err());
+    }
+
+    #[test]
+    fn a_time_of_day_is_never_the_end_of_the_day() {
+        let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let parse = |text: &str| parse_time(text, &zone).ok();
+        let expected = parse("2026-12-23T13:00:00Z").unwrap();
+        for text in [
+            "2026-12-23T14",
+            "2026-12-23 14",
+            "2026-12-23T1400",
+            "20261223T140000",
+            "20261223T1300Z",
+        ] {
+            assert_eq!(parse(text), Some(expected), "{text}");
+        }
+        assert_eq!(parse("20261223").unwrap(), parse("2026-12-23T23:59:59").unwrap());
+        for text in [
+            "2026-12-23T14:00[Asia/Tokyo]",
+            "2026-12-23[Asia/Tokyo]",
+            "2026-12-23-14",
+            "2026122314",
+        ] {
+            assert_eq!(parse(text), None, "{text}");
+        }
     }
 
     #[test]
