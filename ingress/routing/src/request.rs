@@ -148,17 +148,6 @@ impl Reply {
     }
 }
 
-impl HeaderEdit {
-    /// Returns an edit that sets the header, or removes it if `value` is empty.
-    pub fn set_or_remove(name: HeaderName, value: HeaderValue) -> HeaderEdit {
-        if value.is_empty() {
-            HeaderEdit::Remove(name)
-        } else {
-            HeaderEdit::Set(name, value)
-        }
-    }
-}
-
 pub fn apply(edits: &[HeaderEdit], headers: &mut HeaderMap) {
     for edit in edits {
         match edit {
@@ -207,6 +196,8 @@ pub fn header_name(text: &str) -> Result<HeaderName, LabelError> {
     HeaderName::from_bytes(text.as_bytes()).map_err(|_| invalid!("`{text}` is not a header name"))
 }
 
+/// Joins the lines of a value by spaces, as Traefik does.
 pub fn header_value(text: &str) -> Result<HeaderValue, LabelError> {
-    HeaderValue::from_str(text).map_err(|_| invalid!("`{text}` has characters that no header may have"))
+    HeaderValue::from_str(text.replace(['\r', '\n'], " ").trim_ascii())
+        .map_err(|_| invalid!("`{text}` has characters that no header may have"))
 }

@@ -121,10 +121,10 @@ fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, LabelError> {
 fn edits(options: &Options<'_>, option: &str) -> Result<Vec<HeaderEdit>, LabelError> {
     let pairs = options.nested(option).into_iter();
     let edits = pairs.map(|(name, value)| {
-        Ok(HeaderEdit::set_or_remove(
-            header_name(name)?,
-            header_value(value)?,
-        ))
+        Ok(match value.is_empty() {
+            true => HeaderEdit::Remove(header_name(name)?),
+            false => HeaderEdit::Set(header_name(name)?, header_value(value)?),
+        })
     });
     edits.collect()
 }

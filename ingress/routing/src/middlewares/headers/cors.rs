@@ -116,7 +116,7 @@ impl Cors {
         if self.has_credentials && list.iter().any(|entry| entry == "*") {
             return requested.cloned();
         }
-        HeaderValue::from_str(&list.join(","))
+        header_value(&list.join(","))
             .ok()
             .filter(|value| !value.is_empty())
     }

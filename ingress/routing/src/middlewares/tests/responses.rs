@@ -21,6 +21,21 @@ fn response_headers(
 }
 
 #[test]
+fn the_lines_of_a_value_are_joined() {
+    let lines = [
+        "a.headers.contentsecuritypolicy=default-src 'self';\nimg-src *\n",
+        "a.headers.customresponseheaders.X-A=1\r\nX-B: 2",
+    ];
+    assert_eq!(
+        response_headers(&lines, &get("https://a/"), &[]),
+        [
+            "content-security-policy: default-src 'self'; img-src *",
+            "x-a: 1  X-B: 2"
+        ]
+    );
+}
+
+#[test]
 fn headers_are_set_and_removed() {
     let lines = [
         "a.headers.customrequestheaders.X-Script-Name=test",
