@@ -27,6 +27,7 @@ pub(crate) mod name_lookup;
 pub(crate) mod port_filter;
 pub(crate) mod query;
 pub(crate) mod remote_containers;
+pub(crate) mod request_targets;
 pub mod silence_target;
 pub(crate) mod task_copy;
 pub(crate) mod time;

@@ -6,6 +6,8 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
 use super::{TestServer, inactive, manager};
@@ -47,6 +49,26 @@ async fn only_the_engines_requests_may_be_newer_than_skep() {
     assert_eq!(
         get(&server, "/_ping", "*/*").await.headers()["Api-Version"],
         "1.57"
+    );
+}
+
+#[skep_sim_kernel::test]
+async fn a_query_may_have_raw_quotes() {
+    let server = manager().await;
+    server.engine.respond_with("/containers/json", 200, json!([]));
+    let requests = "GET /containers/json?filters={\"status\":[\"running\"]} HTTP/1.1\r\nHost: docker\r\n\r\n\
+        GET /nodes?filters={\"role\":[\"manager\"]} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n";
+    let mut stream = UnixStream::connect(server.dir.path().join("skep.sock"))
+        .await
+        .unwrap();
+    stream.write_all(requests.as_bytes()).await.unwrap();
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).await.unwrap();
+    assert_eq!(responses.matches("HTTP/1.1 200 OK").count(), 2, "{responses}");
+    let requests = server.engine.requests();
+    assert!(
+        requests.iter().any(|request| request.contains("%22running%22")),
+        "{requests:?}"
     );
 }
 

@@ -1,0 +1,140 @@
+//! Percent-encodes the request targets in the bytes that a client sends. The Engine accepts raw quotes, as in
+//! `/containers/json?filters={"status":["running"]}`, and hyper refuses them.
+//!
+//! Bodies and hijacked streams must stay as they are. So the encoding ends with the first request whose end
+//! `Content-Length` does not give.
+
+use skep_common::request_line::RequestLine;
+
+/// hyper's limit for the headers of a request.
+const MAX_HEADERS: usize = 100;
+/// A longer request head ends the encoding.
+const MAX_HEAD_LEN: usize = 64 << 10;
+
+/// What the next bytes of a connection belong to.
+pub enum TargetEncoder {
+    /// A request head, with its bytes so far.
+    Head(RequestLine, Vec<u8>),
+    /// A body, with its remaining length.
+    Body(usize),
+    /// A chunked body, a hijacked stream, HTTP/2, or an invalid request.
+    Opaque,
+}
+
+impl Default for TargetEncoder {
+    fn default() -> TargetEncoder {
+        TargetEncoder::Head(RequestLine::default(), Vec::new())
+    }
+}
+
+impl TargetEncoder {
+    /// Encodes the next bytes of the connection. Returns `None` if nothing needs encoding.
+    pub fn encode(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut output = Vec::new();
+        let (mut at, mut copied) = (0, 0);
+        while at < bytes.len() {
+            let (length, encoded) = self.advance(&bytes[at..]);
+            if let Some(encoded) = encoded {
+                output.extend_from_slice(&bytes[copied..at]);
+                output.extend(encoded);
+                copied = at + length;
+            }
+            at += length;
+        }
+        (copied > 0).then(|| [&output, &bytes[copied..]].concat())
+    }
+
+    /// Consumes at most one line of a head, or the rest of a body. Returns its length, and its replacement.
+    fn advance(&mut self, bytes: &[u8]) -> (usize, Option<Vec<u8>>) {
+        match self {
+            TargetEncoder::Opaque => (bytes.len(), None),
+            TargetEncoder::Body(remaining) => {
+                let length = bytes.len().min(*remaining);
+                *remaining -= length;
+                if *remaining == 0 {
+                    *self = TargetEncoder::default();
+                }
+                (length, None)
+            }
+            TargetEncoder::Head(line, head) => {
+                let part = bytes
+                    .split_inclusive(|byte| *byte == b'\n')
+                    .next()
+                    .unwrap_or(bytes);
+                let encoded = line.encode(part);
+                *line = line.after(part);
+                head.extend_from_slice(encoded.as_deref().unwrap_or(part));
+                if head.len() > MAX_HEAD_LEN {
+                    *self = TargetEncoder::Opaque;
+                } else if *line == RequestLine::Rest && (head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n"))
+                {
+                    *self = body_length(head).map_or(TargetEncoder::Opaque, TargetEncoder::Body);
+                }
+                (part.len(), encoded)
+            }
+        }
+    }
+}
+
+/// Returns `None` unless the head says where the next request starts.
+fn body_length(head: &[u8]) -> Option<usize> {
+    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+    let mut request = httparse::Request::new(&mut headers);
+    if request.parse(head).ok()?.is_partial() || request.method == Some("CONNECT") {
+        return None;
+    }
+    let find = |name: &str| {
+        request
+            .headers
+            .iter()
+            .find(|header| header.name.eq_ignore_ascii_case(name))
+    };
+    if find("upgrade").or(find("transfer-encoding")).is_some() {
+        return None;
+    }
+    // hyper refuses a request with two different lengths, and closes its connection.
+    find("content-length").map_or(Some(0), |header| str::from_utf8(header.value).ok()?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RAW: &str = "GET /a?b=\"c\" HTTP/1.1\r\nIf-Match: \"d\"\r\n\r\n";
+    const ENCODED: &str = "GET /a?b=%22c%22 HTTP/1.1\r\nIf-Match: \"d\"\r\n\r\n";
+
+    /// Checks the result for each size of the reads.
+    fn check(sent: &str, expected: &str) {
+        for size in 1..=sent.len() {
+            let mut encoder = TargetEncoder::default();
+            let parts = sent.as_bytes().chunks(size);
+            let output = parts.flat_map(|part| encoder.encode(part).unwrap_or_else(|| part.to_vec()));
+            assert_eq!(String::from_utf8(output.collect()).unwrap(), expected, "{size}");
+        }
+    }
+
+    #[test]
+    fn each_target_is_encoded_and_no_body() {
+        let post = format!("POST /a HTTP/1.1\ncontent-length: {}\n\n{RAW}\r\n\r\n", RAW.len());
+        check(
+            &[RAW, RAW, &post, RAW].concat(),
+            &[ENCODED, ENCODED, &post, ENCODED].concat(),
+        );
+    }
+
+    #[test]
+    fn streams_stay_as_they_are() {
+        for head in [
+            "POST /a HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n",
+            "POST /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nff\r\n",
+            "POST /a HTTP/1.1\r\nContent-Length: 99, 99\r\n\r\n",
+            "CONNECT a:1 HTTP/1.1\r\n\r\n",
+            "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        ] {
+            check(
+                &[RAW, head, RAW, RAW].concat(),
+                &[ENCODED, head, RAW, RAW].concat(),
+            );
+        }
+    }
+}
