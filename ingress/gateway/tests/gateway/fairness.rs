@@ -69,7 +69,10 @@ async fn stalled_readers_stay_within_memory_limit() {
     let mut quiet = websocket(&fixture, 2).await;
     let mut open = Vec::new();
     for _ in 0..8 {
-        let mut stream = tls(fixture.https(), "web.test", &["h2"]).await.unwrap();
+        // A full gateway may end any connection of this client, also a new one.
+        let Ok(mut stream) = tls(fixture.https(), "web.test", &["h2"]).await else {
+            continue;
+        };
         // The window of each stream is 0.
         let mut frames = [PREFACE, &frame(4, 0, 0, b"\0\x04\0\0\0\0")].concat();
         let mut waiting: HashSet<u32> = (1..200).step_by(2).collect();
@@ -81,7 +84,9 @@ async fn stalled_readers_stay_within_memory_limit() {
                 b"\x82\x87\x04\x0f/bytes/90000000\x41\x08web.test",
             ));
         }
-        stream.write_all(&frames).await.unwrap();
+        if stream.write_all(&frames).await.is_err() {
+            continue;
+        }
         // Each request gets the head of its response, or is reset.
         while !waiting.is_empty()
             && let Some((_, id, _)) = next_frame(&mut stream).await
