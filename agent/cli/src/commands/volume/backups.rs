@@ -166,9 +166,10 @@ async fn find(
         )
     })?;
     show(backup, &location.swarm);
-    if at.is_some_and(|at| backup.at > at) {
-        say!("This is the oldest backup. It is newer than the time that you gave.");
-    }
+    ensure!(
+        at.is_none_or(|at| backup.at <= at),
+        "that is the oldest backup, and it is newer than the time that you gave. To use it, choose it with --backup"
+    );
     location.volumes.retain(|volume| backup.volumes.contains(volume));
     Ok((
         location,
