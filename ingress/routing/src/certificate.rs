@@ -37,7 +37,7 @@ pub enum CertificateError {
     NoKey,
     #[error("the certificate cannot be read: {0}")]
     Unreadable(String),
-    #[error("the certificate has no name in its subjectAltName")]
+    #[error("the first certificate has no name in its subjectAltName")]
     NoName,
     #[error("the key does not fit the certificate, which has to be the first one of its file")]
     KeyMismatch,
@@ -91,6 +91,11 @@ pub fn read(pem: &[u8]) -> Result<Certificate, CertificateError> {
 /// # Errors
 /// If chain and key cannot be used together.
 pub fn bundle(chain: &str, key: &str) -> Result<(String, Certificate), CertificateError> {
+    // `>>` in Windows PowerShell appends UTF-16, in which the parser finds no block.
+    if chain.contains('\0') {
+        let reason = "the file has binary data, or text in UTF-16: save all of it as PEM in UTF-8";
+        return Err(CertificateError::Unreadable(reason.to_string()));
+    }
     let (chain, key) = (separate_blocks(chain), separate_blocks(key));
     let certificate = read(chain.as_bytes())?;
     let ders = distinct_certificates(&format!("{chain}{key}"))?;
@@ -232,6 +237,7 @@ mod tests {
             issuer.replace("-----BEGIN", "----BEGIN"),
             issuer.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
             issuer[..100].to_string(),
+            issuer.chars().flat_map(|char| [char, '\0']).collect(),
         ] {
             let error = bundle(&format!("{leaf}{damaged}"), &key).unwrap_err();
             assert!(
