@@ -90,7 +90,12 @@ fn target(service: &LabelGroup, port: Option<&str>) -> Result<TargetSpec, LabelE
     Ok(TargetSpec {
         name: service.name.clone(),
         port: Ok(parse_port(port)?),
-        scheme: match options.text("server.scheme").unwrap_or("http") {
+        scheme: match options
+            .text("server.scheme")
+            .unwrap_or("http")
+            .to_lowercase()
+            .as_str()
+        {
             "http" | "" => Scheme::Http,
             "https" => Scheme::Https,
             "h2c" => Scheme::H2c,

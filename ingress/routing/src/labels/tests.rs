@@ -195,6 +195,10 @@ fn parses_load_balancer_options() {
         (full.port, full.scheme, full.passes_host),
         (Ok(443), Scheme::Https, false)
     );
+    assert_eq!(
+        target(&["server.port=443", "server.scheme=HTTPS"]).scheme,
+        Scheme::Https
+    );
     let sticky = full.sticky.unwrap();
     assert!(
         sticky.name.starts_with('_') && sticky.attributes == "; Path=/",

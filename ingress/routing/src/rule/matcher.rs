@@ -215,9 +215,20 @@ fn host(text: &str) -> Result<Matcher, LabelError> {
 /// The text has neither form.
 pub fn parse_network(text: &str) -> Result<IpNet, LabelError> {
     let address = text.parse::<IpAddr>().map(IpNet::from);
-    address
+    let network = address
         .or_else(|_| text.parse())
-        .map_err(|_| invalid!("`{text}` is neither an address nor a network such as 10.0.0.0/8"))
+        .map_err(|_| invalid!("`{text}` is neither an address nor a network such as 10.0.0.0/8"))?;
+    // Clients are compared in IPv4 form, so `::ffff:10.0.0.0/104` must become `10.0.0.0/8`.
+    Ok(
+        match (
+            network.addr(),
+            network.addr().to_canonical(),
+            network.prefix_len(),
+        ) {
+            (IpAddr::V6(_), address @ IpAddr::V4(_), bits @ 96..) => IpNet::new_assert(address, bits - 96),
+            _ => network,
+        },
+    )
 }
 
 /// The values of a key in the query. As in Traefik, `;` also separates pairs.

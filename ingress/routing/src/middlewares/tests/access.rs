@@ -269,6 +269,10 @@ fn only_allowed_addresses_pass() {
     assert_eq!(status(&plain, &by("::ffff:192.0.2.7", "")), 200);
     assert_eq!(status(&plain, &by("2001:db8::1", "")), 200);
     assert_eq!(status(&plain, &by("10.0.0.1", "192.0.2.7")), 403);
+    for range in ["sourcerange=::ffff:192.0.2.7", "sourcerange=::ffff:192.0.2.0/120"] {
+        assert_eq!(status(&list(&[range]), &by("192.0.2.7", "")), 200);
+        assert_eq!(status(&list(&[range]), &by("192.0.3.7", "")), 403);
+    }
     let depth = list(&[
         "sourcerange=192.0.2.0/24",
         "ipstrategy.depth=2",
