@@ -1,7 +1,7 @@
 //! Reads the registry logins of `docker login`, for `--with-registry-auth`.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
@@ -21,9 +21,21 @@ const HUB: &str = "https://index.docker.io/v1/";
 #[derive(Default)]
 pub struct Logins {
     /// `config.json`.
-    file: Value,
+    file: Config,
     /// `DOCKER_AUTH_CONFIG`, which has the same form and takes precedence.
-    variable: Value,
+    variable: Config,
+}
+
+/// The aliases are there because Go ignores the case of keys.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Config {
+    #[serde(alias = "Auths")]
+    auths: Value,
+    #[serde(alias = "CredsStore", alias = "credsstore")]
+    creds_store: Option<String>,
+    #[serde(alias = "CredHelpers", alias = "credhelpers")]
+    cred_helpers: Value,
 }
 
 /// The output of a credential helper (docker/docker-credential-helpers).
@@ -48,15 +60,18 @@ impl Logins {
     pub fn read() -> anyhow::Result<Self> {
         let home = std::env::home_dir().map(|home| home.join(".docker"));
         let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from).or(home);
-        let path = directory.context("HOME is not set")?.join("config.json");
+        Self::read_from(&directory.context("HOME is not set")?.join("config.json"))
+    }
+
+    fn read_from(path: &Path) -> anyhow::Result<Self> {
         let context = || format!("read {}", path.display());
-        let text = default_if_not_found(text_file::read_exact(&path)).with_context(context)?;
+        let text = default_if_not_found(text_file::read_exact(path)).with_context(context)?;
         let variable = parse(&std::env::var("DOCKER_AUTH_CONFIG").unwrap_or_default());
         Ok(Self {
             file: parse(&text).with_context(context)?,
             variable: variable.unwrap_or_else(|error| {
-                say_error!("warning: DOCKER_AUTH_CONFIG is ignored, because it is not JSON: {error}");
-                Value::Null
+                say_error!("warning: DOCKER_AUTH_CONFIG is ignored, because it is invalid: {error}");
+                Config::default()
             }),
         })
     }
@@ -78,28 +93,30 @@ impl Logins {
     }
 
     fn find(&self, server: &str) -> anyhow::Result<Option<Login>> {
-        if let Some(login) = stored(&self.variable, server)? {
+        if let Some(login) = stored(&self.variable.auths[server])? {
             return Ok(Some(login));
         }
-        let helper = field(&self.file, "credHelpers")[server].as_str();
-        match helper.or(field(&self.file, "credsStore").as_str()) {
-            None | Some("") => stored(&self.file, server),
-            Some(helper) => run_helper(helper, server),
+        let Config {
+            auths,
+            creds_store,
+            cred_helpers,
+        } = &self.file;
+        let helper = cred_helpers[server].as_str().or(creds_store.as_deref());
+        if let Some(helper) = helper.filter(|helper| !helper.is_empty()) {
+            return run_helper(helper, server);
         }
+        let mut entries = auths.as_object().into_iter().flatten();
+        let by_host = entries
+            .find(|(key, _)| host(key) == server)
+            .map(|(_, entry)| entry);
+        auths.get(server).or(by_host).map_or(Ok(None), stored)
     }
 }
 
 /// Parses the first JSON value. The docker CLI accepts an empty file, and text after the value.
-fn parse(text: &str) -> serde_json::Result<Value> {
+fn parse(text: &str) -> serde_json::Result<Config> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter();
-    values.next().unwrap_or(Ok(Value::Null))
-}
-
-/// Returns a field of an object. As in Go, the case of its name does not matter.
-fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
-    let mut fields = object.as_object().into_iter().flatten();
-    let found = fields.find(|(key, _)| key.eq_ignore_ascii_case(name));
-    found.map_or(&Value::Null, |(_, value)| value)
+    values.next().unwrap_or_else(|| Ok(Config::default()))
 }
 
 /// Returns the host and port of a key in `auths`, which may be a URL.
@@ -108,16 +125,16 @@ fn host(key: &str) -> &str {
     rest.split_once('/').map_or(rest, |(host, _)| host)
 }
 
-fn stored(config: &Value, server: &str) -> anyhow::Result<Option<Login>> {
-    let auths = field(config, "auths");
-    let mut entries = auths.as_object().into_iter().flatten();
-    let by_host = entries
-        .find(|(key, _)| host(key) == server)
-        .map(|(_, entry)| entry);
-    let Some(entry) = auths.get(server).or(by_host) else {
-        return Ok(None);
+/// Reads an entry of `auths`. Returns `None` if it is empty.
+fn stored(entry: &Value) -> anyhow::Result<Option<Login>> {
+    let text = |name: &str| {
+        let mut fields = entry.as_object().into_iter().flatten();
+        let found = fields.find(|(key, _)| key.eq_ignore_ascii_case(name));
+        found
+            .and_then(|(_, value)| value.as_str())
+            .unwrap_or_default()
+            .to_string()
     };
-    let text = |name: &str| field(entry, name).as_str().unwrap_or_default().to_string();
     let mut login = Login {
         username: text("username"),
         password: text("password"),
@@ -128,7 +145,8 @@ fn stored(config: &Value, server: &str) -> anyhow::Result<Option<Login>> {
     // The program `base64` wraps long lines, and Go's decoder skips line ends.
     let auth = text("auth").replace(['\r', '\n'], "");
     if !auth.is_empty() {
-        let pair = String::from_utf8(STANDARD.decode(auth).context("its \"auth\" is not base64")?)?;
+        let pair = STANDARD.decode(auth).context("its \"auth\" is not base64")?;
+        let pair = String::from_utf8(pair).context("its \"auth\" is not UTF-8")?;
         let (username, password) = pair
             .split_once(':')
             .context("its \"auth\" is not USER:PASSWORD")?;
@@ -140,15 +158,13 @@ fn stored(config: &Value, server: &str) -> anyhow::Result<Option<Login>> {
 
 fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
     let program = format!("docker-credential-{helper}");
+    // The input is written first, because a helper may exit without reading it.
+    let (reader, mut writer) = std::io::pipe()?;
+    writer.write_all(server.as_bytes())?;
+    drop(writer);
     let mut command = Command::new(&program);
-    command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("run {program}"))?;
-    child
-        .stdin
-        .take()
-        .context("open a pipe")?
-        .write_all(server.as_bytes())?;
-    let output = child.wait_with_output()?;
+    command.arg("get").stdin(reader).stderr(Stdio::inherit());
+    let output = command.output().with_context(|| format!("run {program}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     // In the credential helper protocol, only this text distinguishes a missing login from a failure.
     if text.starts_with("credentials not found") {
@@ -176,7 +192,7 @@ mod tests {
     use super::*;
 
     /// Returns the login for the image as `USER PASSWORD`.
-    fn find(file: Value, variable: Value, image: &str) -> Option<String> {
+    fn find(file: Config, variable: Config, image: &str) -> Option<String> {
         let header = Logins { file, variable }.header(image).unwrap()?;
         let login: Value = serde_json::from_slice(&URL_SAFE.decode(header).unwrap()).unwrap();
         Some(format!(
@@ -186,8 +202,8 @@ mod tests {
         ))
     }
 
-    fn config(key: &str, pair: &str) -> Value {
-        json!({"auths": {key: {"auth": STANDARD.encode(pair)}}})
+    fn config(key: &str, pair: &str) -> Config {
+        parse(&json!({"auths": {key: {"auth": STANDARD.encode(pair)}}}).to_string()).unwrap()
     }
 
     #[test]
@@ -198,7 +214,7 @@ mod tests {
             "http://r.example:5000",
             "r.example:5000/v2/",
         ] {
-            let login = |image| find(config(key, "ci:a:b"), Value::Null, image);
+            let login = |image| find(config(key, "ci:a:b"), Config::default(), image);
             assert_eq!(login("r.example:5000/web:1").as_deref(), Some("ci a:b"), "{key}");
             for image in [
                 "shop/web:1",
@@ -216,7 +232,7 @@ mod tests {
             "index.docker.io/shop/web",
         ] {
             assert_eq!(
-                find(config(HUB, "u:p"), Value::Null, image).as_deref(),
+                find(config(HUB, "u:p"), Config::default(), image).as_deref(),
                 Some("u p"),
                 "{image}"
             );
@@ -225,7 +241,7 @@ mod tests {
 
     #[test]
     fn config_json_is_read_in_all_its_forms() {
-        let login = |text| find(parse(text).unwrap(), Value::Null, "r.example/web");
+        let login = |text| find(parse(text).unwrap(), Config::default(), "r.example/web");
         for text in [
             r#"{"auths": {"r.example": {"username": "u", "password": "p"}}}"#,
             r#"{"Auths": {"r.example": {"Auth": "dTpw", "email": null}}, "credsStore": null}"#,
@@ -256,5 +272,14 @@ mod tests {
         };
         assert_eq!(login("r.example").as_deref(), Some("variable p"));
         assert_eq!(login("other.example").as_deref(), Some("file p"));
+        assert_eq!(login("https://r.example").as_deref(), Some("file p"));
+    }
+
+    #[test]
+    fn a_repeated_key_is_an_error() {
+        let error = parse(r#"{"auths": {"r.example": {"auth": "dTpw"}}, "auths": {}}"#)
+            .err()
+            .unwrap();
+        assert!(error.to_string().contains("duplicate field `auths`"), "{error}");
     }
 }
