@@ -197,4 +197,11 @@ mod tests {
         let error = Endpoint::parse("tcp://10.0.0.1:2375").unwrap_err();
         assert!(error.to_string().contains("tcp://10.0.0.1:2375"));
     }
+
+    #[test]
+    fn dockers_files_are_read_as_people_save_them() {
+        for file in skep_saved_files::saved_files("{\n\t\"currentContext\": \"büro\"\n}\n", None).unwrap() {
+            assert_eq!(read_json(&file).unwrap()["currentContext"], "büro", "{file:?}");
+        }
+    }
 }

@@ -47,8 +47,11 @@ impl ConfigFile {
     /// # Errors
     /// The file cannot be read, or is invalid. The error lists every mistake with its line.
     pub fn read() -> anyhow::Result<ConfigFile> {
-        let named = std::env::var_os("SKEP_CONFIG").map(PathBuf::from);
-        let path = named.as_deref().unwrap_or(Path::new(DEFAULT_PATH));
+        ConfigFile::read_from(std::env::var_os("SKEP_CONFIG").map(PathBuf::from).as_deref())
+    }
+
+    fn read_from(named: Option<&Path>) -> anyhow::Result<ConfigFile> {
+        let path = named.unwrap_or(Path::new(DEFAULT_PATH));
         match text_file::read(path) {
             Ok(text) => ConfigFile::parse(path, &text),
             Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(ConfigFile::default()),

@@ -68,6 +68,7 @@ const DEVELOPMENT: &[&str] = &[
     "skep-fake-swarm",
     "skep-fuzz",
     "skep-pingora-peer",
+    "skep-saved-files",
     "skep-scale",
     "skep-sim",
     "skep-sim-kernel",

@@ -105,3 +105,16 @@ fn next_steps(backup: &Backup, address: &str) -> String {
     }
     lines.join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_is_read_as_people_save_it() {
+        let key = format!("SKEPKEY-1-{}", "A".repeat(43));
+        for file in skep_saved_files::saved_files(&format!("{key}\n"), None).unwrap() {
+            assert_eq!(read_key(Some(&file)).unwrap().text(), key, "{file:?}");
+        }
+    }
+}

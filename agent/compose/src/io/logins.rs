@@ -282,4 +282,17 @@ mod tests {
             .unwrap();
         assert!(error.to_string().contains("duplicate field `auths`"), "{error}");
     }
+
+    #[test]
+    fn config_json_is_read_as_people_save_it() {
+        let config = json!({"auths": {"r.example": {"auth": "dTpw"}}});
+        for file in skep_saved_files::saved_files(&format!("{config:#}\n"), None).unwrap() {
+            let config = Logins::read_from(&file).unwrap().file;
+            assert_eq!(
+                find(config, Config::default(), "r.example/web").as_deref(),
+                Some("u p"),
+                "{file:?}"
+            );
+        }
+    }
 }

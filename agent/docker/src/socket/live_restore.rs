@@ -133,13 +133,11 @@ mod tests {
     fn the_file_is_read_as_people_save_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("daemon.json");
-        let marked = "\u{feff}{\r\n\t\"data-root\" : \"/srv/büro\"\r\n}";
-        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [marked.as_bytes(), &utf16] {
-            fs::write(&path, bytes).unwrap();
-            assert!(enable(&path).unwrap());
+        let text = "{\n\t\"data-root\" : \"/srv/büro\"\n}\n";
+        for file in skep_saved_files::saved_files(text, None).unwrap() {
+            assert!(enable(&file).unwrap());
             let expected = "{\n  \"data-root\": \"/srv/büro\",\n  \"live-restore\": true\n}\n";
-            assert_eq!(fs::read_to_string(&path).unwrap(), expected);
+            assert_eq!(fs::read_to_string(&file).unwrap(), expected, "{file:?}");
         }
         let latin1 = b"{\"data-root\": \"/srv/b\xfcro\"}";
         fs::write(&path, latin1).unwrap();

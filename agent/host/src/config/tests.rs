@@ -32,6 +32,14 @@ fn find<'a>(settings: &'a [Setting], name: &str) -> (&'a str, String) {
 }
 
 #[test]
+fn the_file_is_read_as_people_save_it() {
+    for file in skep_saved_files::saved_files("attach = \"clsact\"\n", Some("#")).unwrap() {
+        let settings = started(&ConfigFile::read_from(Some(&file)).unwrap(), &[]);
+        assert_eq!(find(&settings, "attach").0, "clsact", "{file:?}");
+    }
+}
+
+#[test]
 fn errors_include_line_number() {
     assert_eq!(
         parse_error("\natach = \"auto\"\nstate-dirs = 3"),

@@ -100,3 +100,16 @@ fn read(command: &CommandLine) -> Result<Settings, FileError> {
     let json = default_if_not_found(text_file::read(path)).on_file("read", path)?;
     Ok(Settings::parse(command, &json))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn daemon_json_is_read_as_people_save_it() {
+        for file in skep_saved_files::saved_files("{\n  \"dns\": [\"192.0.2.1\"]\n}\n", None).unwrap() {
+            let command = CommandLine(vec![format!("--config-file={}", file.display())]);
+            assert_eq!(read(&command).unwrap().dns, ["192.0.2.1"], "{file:?}");
+        }
+    }
+}

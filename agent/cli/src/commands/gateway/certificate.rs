@@ -264,4 +264,19 @@ mod tests {
             "{shown}"
         );
     }
+
+    #[test]
+    fn files_are_read_as_people_save_them() {
+        let generated = rcgen::generate_simple_self_signed(["a.example.com".to_string()]).unwrap();
+        let pem = generated.cert.pem() + &generated.signing_key.serialize_pem();
+        for file in skep_saved_files::saved_files(&pem, Some("#")).unwrap() {
+            let text = read(&file).unwrap();
+            assert_eq!(bundle(&text, &text).unwrap().0, pem, "{file:?}");
+        }
+        let acme = json!({"le": {"Certificates": [{"certificate": "YQ==", "key": "Yg=="}]}});
+        for file in skep_saved_files::saved_files(&format!("{acme:#}\n"), None).unwrap() {
+            let entries = parse_acme_json(&read(&file).unwrap()).unwrap();
+            assert_eq!(entries, [("a".to_string(), "b".to_string())], "{file:?}");
+        }
+    }
 }

@@ -231,4 +231,33 @@ mod tests {
             assert!(parse_server(invalid).is_err(), "{invalid}");
         }
     }
+
+    #[test]
+    fn credentials_are_read_as_people_save_them() {
+        let read = |cloudflare: Option<&Path>, key: Option<&Path>| {
+            let options = SetOptions {
+                domain: "example.com".into(),
+                cloudflare: cloudflare.map(PathBuf::from),
+                rfc2136: Some("ns1.example.com:53".into()),
+                key: key.map(PathBuf::from),
+                program: None,
+                resolver: None,
+                wait: None,
+                follow_cname: false,
+            };
+            json!(provider(&options).unwrap())
+        };
+        for file in skep_saved_files::saved_files("abc-DEF_1\n", None).unwrap() {
+            assert_eq!(
+                read(Some(&file), None)["cloudflare"]["token"],
+                "abc-DEF_1",
+                "{file:?}"
+            );
+        }
+        let key = "key \"acme\" {\n\talgorithm hmac-sha256;\n\tsecret \"c2VjcmV0\";\n};\n";
+        let expected = json!(TsigKey::parse(key).unwrap());
+        for file in skep_saved_files::saved_files(key, Some("#")).unwrap() {
+            assert_eq!(read(None, Some(&file))["rfc2136"]["key"], expected, "{file:?}");
+        }
+    }
 }

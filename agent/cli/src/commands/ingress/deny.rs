@@ -142,4 +142,19 @@ mod tests {
         let error = parse_file(&format!("{text}192.0.2.256")).unwrap_err();
         assert!(error.to_string().starts_with("line 5: '192.0.2.256'"), "{error}");
     }
+
+    #[test]
+    fn the_file_is_read_as_people_save_it() {
+        for file in skep_saved_files::saved_files("192.0.2.0/24\n2001:db8::1\n", Some("#")).unwrap() {
+            let clients = Clients {
+                networks: Vec::new(),
+                file: Some(file.to_path_buf()),
+            };
+            assert_eq!(
+                clients.read().unwrap(),
+                ["192.0.2.0/24", "2001:db8::1"],
+                "{file:?}"
+            );
+        }
+    }
 }

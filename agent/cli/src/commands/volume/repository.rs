@@ -265,3 +265,48 @@ pub async fn password(command: PasswordCommand) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_file_gives_the_same_password_as_in_restic() {
+        let dir = tempfile::tempdir().unwrap();
+        let restic = |arguments: &[&str], variable: &str, value: &str| {
+            let mut command = std::process::Command::new("restic");
+            command
+                .args(["--no-cache", "--repo"])
+                .arg(dir.path())
+                .args(arguments);
+            let output = command.env(variable, value).output().unwrap();
+            assert!(output.status.success(), "{value}: {output:?}");
+        };
+        restic(&["init"], "RESTIC_PASSWORD", "cörrect horse");
+        for file in skep_saved_files::saved_files("cörrect horse\n", None).unwrap() {
+            assert_eq!(read_password(Some(&file)).unwrap(), "cörrect horse", "{file:?}");
+            restic(
+                &["--no-lock", "cat", "config"],
+                "RESTIC_PASSWORD_FILE",
+                file.to_str().unwrap(),
+            );
+        }
+        let latin1 = dir.path().join("latin1");
+        std::fs::write(&latin1, b"c\xf6rrect horse\n").unwrap();
+        let error = format!("{:#}", read_password(Some(&latin1)).unwrap_err());
+        assert!(error.contains("not valid UTF-8"), "{error}");
+    }
+
+    #[test]
+    fn the_ca_file_is_read_as_people_save_it() {
+        let root = rcgen::generate_simple_self_signed(["ca".to_string()])
+            .unwrap()
+            .cert
+            .pem();
+        for file in skep_saved_files::saved_files(&root, Some("#")).unwrap() {
+            let roots = read(&file).unwrap();
+            let client = skep_http_client::client("https://s3.test", Some(roots.as_bytes()));
+            assert!(client.is_ok_and(|builder| builder.build().is_ok()), "{file:?}");
+        }
+    }
+}

@@ -67,17 +67,9 @@ mod tests {
 
     #[test]
     fn resolv_conf_is_read_as_people_save_it() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let forms: [&[u8]; 4] = [
-            b"nameserver 192.0.2.1",
-            b"# B\xfcro\nnameserver 192.0.2.1\n",
-            b"\xef\xbb\xbfnameserver 192.0.2.1\r\n",
-            b"; comment\n\nnameserver\t192.0.2.1  \n",
-        ];
-        for bytes in forms {
-            std::fs::write(&file, bytes).unwrap();
-            let servers = read_servers(file.path().to_str().unwrap()).unwrap();
-            assert_eq!(servers, [SocketAddr::from(([192, 0, 2, 1], 53))], "{bytes:?}");
+        for file in skep_saved_files::saved_files("nameserver 192.0.2.1\n", Some("#")).unwrap() {
+            let servers = read_servers(file.to_str().unwrap()).unwrap();
+            assert_eq!(servers, [SocketAddr::from(([192, 0, 2, 1], 53))], "{file:?}");
         }
     }
 }
