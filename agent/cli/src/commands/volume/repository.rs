@@ -271,6 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs restic"]
     fn a_password_file_gives_the_same_password_as_in_restic() {
         let dir = tempfile::tempdir().unwrap();
         let restic = |arguments: &[&str], variable: &str, value: &str| {
@@ -291,7 +292,11 @@ mod tests {
                 file.to_str().unwrap(),
             );
         }
-        let latin1 = dir.path().join("latin1");
+    }
+
+    #[test]
+    fn a_password_in_another_encoding_is_refused() {
+        let latin1 = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         std::fs::write(&latin1, b"c\xf6rrect horse\n").unwrap();
         let error = format!("{:#}", read_password(Some(&latin1)).unwrap_err());
         assert!(error.contains("not valid UTF-8"), "{error}");
