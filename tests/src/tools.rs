@@ -21,7 +21,7 @@ const PYTHON_PACKAGES: [&str; 4] = [
 ];
 const ANSIBLE: &str = "ansible==9.13.0";
 /// Packages from npm: a Docker API client, a browser driver, and an accessibility checker.
-const NPM_PACKAGES: [&str; 3] = ["dockerode@4.0.6", "playwright-core@1.66.1", "axe-core@4.14.1"];
+const NPM_PACKAGES: [&str; 3] = ["dockerode@5.0.1", "playwright-core@1.66.1", "axe-core@4.14.2"];
 const COLLECTIONS: [&str; 2] = ["docker", "library_inventory_filtering_v1"];
 
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);

@@ -147,13 +147,6 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
-        name: "Node and npm",
-        reason: "tests run dockerode, and a browser through playwright",
-        source: Source::Packages(&["nodejs", "npm"]),
-        is_installed: || in_path("node") && in_path("npm"),
-    },
-    Prerequisite {
-        purpose: Purpose::Tests,
         name: "Chromium and the font Inter",
         reason: "tests open the dashboard; their screenshot is in the README",
         source: Source::Packages(&["chromium", "fonts-inter"]),
@@ -306,10 +299,12 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
-        name: "the Docker SDK for Python, Ansible, dockerode and playwright",
+        name: "Node.js, the Docker SDK for Python, Ansible, dockerode and playwright",
         reason: "tests drive nodes and a browser with them",
-        source: Source::Custom("about a minute", tools::install),
-        is_installed: tools::are_installed,
+        source: Source::Custom("about a minute", || {
+            install_node().and_then(|()| tools::install())
+        }),
+        is_installed: || has_node() && tools::are_installed(),
     },
     Prerequisite {
         purpose: Purpose::Tests,

@@ -19,6 +19,7 @@ const COMPOSE_PLUGINS: [(&str, &str); 2] = [
     ("compose-oldest", "docker-compose=2.26.1"),
 ];
 const DOCKER_CLI: &str = "docker-cli=29";
+const NODE_VERSION: u32 = 26;
 pub const CARGO_DEB_VERSION: &str = "3.8.0";
 pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
 pub const CARGO_DENY: LintTool = LintTool {
@@ -122,6 +123,34 @@ pub fn has_compose() -> bool {
     COMPOSE_PLUGINS
         .iter()
         .all(|(directory, _)| plugin(directory).exists())
+}
+
+/// Debian's Node.js is too old, so a machine without a current one gets that of conda-forge.
+pub fn install_node() -> Result<()> {
+    if has_node() {
+        return Ok(());
+    }
+    ensure!(
+        in_path("micromamba"),
+        "install Node.js {NODE_VERSION} or later with npm, or micromamba"
+    );
+    conda_forge("node", &format!("nodejs={NODE_VERSION}"))?;
+    let tools = programs::tools_dir().join("bin");
+    std::fs::create_dir_all(&tools)?;
+    for name in ["node", "npm"] {
+        let link = tools.join(name);
+        if link.is_symlink() {
+            std::fs::remove_file(&link)?;
+        }
+        std::os::unix::fs::symlink(target_dir().join("node/bin").join(name), link)?;
+    }
+    Ok(())
+}
+
+pub fn has_node() -> bool {
+    let version = output(Command::new("node").arg("--version"));
+    let major = version.and_then(|version| version.strip_prefix('v')?.split('.').next()?.parse::<u32>().ok());
+    major.is_some_and(|major| major >= NODE_VERSION) && in_path("npm")
 }
 
 pub fn install_docker_cli() -> Result<()> {
