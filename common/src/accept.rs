@@ -1,6 +1,5 @@
 //! Accepts connections, and decides what happens when accepting fails.
 
-use std::convert::Infallible;
 use std::fmt::Debug;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -58,7 +57,7 @@ pub async fn accept<F>(
     listener: &TcpListener,
     tasks: &mut JoinSet<()>,
     mut handler: impl FnMut(TcpStream, IpAddr) -> F,
-) -> Infallible
+) -> !
 where
     F: Future<Output = ()> + Send + 'static,
 {

@@ -5,7 +5,7 @@
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
 //! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
 //! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
-//!   [`request_line`] percent-encodes request targets.
+//!   [`request_line`] percent-encodes request targets. [`crypto_provider`] is the cryptography of TLS.
 //! - Programs: [`hook`] runs a program that the user has configured. [`version`] has the version of this build.
 //! - Text: [`chain`] formats an error with its causes, and [`time_format`] a point in time.
 //!   [`socket_table`] parses the sockets in `/proc/net`.
@@ -15,6 +15,7 @@ pub mod address;
 pub mod backoff;
 pub mod blocking;
 pub mod checksummed_file;
+mod crypto;
 pub mod disk;
 mod error_chain;
 mod file_error;
@@ -31,6 +32,7 @@ pub mod version;
 pub mod watch_channel;
 
 pub use accept::{Listener, accept, next_connection};
+pub use crypto::crypto_provider;
 pub use error_chain::{chain, chain_without};
 pub use file_error::{FileContext, FileError, default_if_not_found, if_found};
 pub use remove_tree::remove_tree;

@@ -5,7 +5,6 @@
 //! outside clients cannot slow down the containers' queries.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -114,7 +113,7 @@ pub fn try_ports(addresses: &BTreeSet<IpAddr>) -> Vec<BindError> {
 struct ListenerReconciler {
     responder: Arc<Responder>,
     tls: Arc<ServerConfig>,
-    servers: BTreeMap<IpAddr, JoinSet<Infallible>>,
+    servers: BTreeMap<IpAddr, JoinSet<!>>,
     status: watch::Sender<ListenStatus>,
 }
 

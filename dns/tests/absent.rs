@@ -9,8 +9,8 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::socket::{setsockopt, sockopt};
 use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
 use rustls::server::ResolvesServerCertUsingSni;
+use skep_common::crypto_provider;
 use skep_dns::zones::Zones;
 use skep_dns::{ExternalServer, Server};
 use socket2::{Domain, Socket, Type};
@@ -56,7 +56,7 @@ async fn assert_responds_during_spoofed_flood() {
 #[tokio::test]
 async fn external_server_survives_spoofed_neighbours() {
     enter_empty_network();
-    let tls = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let tls = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let tls = tls.with_safe_default_protocol_versions().unwrap();
     let no_certificate = Arc::new(ResolvesServerCertUsingSni::new());
     let tls = tls.with_no_client_auth().with_cert_resolver(no_certificate);

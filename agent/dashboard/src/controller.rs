@@ -114,7 +114,7 @@ async fn serve_dashboard(
                 api: api.to_path_buf(),
             };
             match serve::serve(listener, settings).await {
-                Ok(never) => match never {},
+                Ok(never) => never,
                 Err(error) => chain(&error),
             }
         }

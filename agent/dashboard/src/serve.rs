@@ -1,7 +1,6 @@
 //! Serves the dashboard: TLS, HTTP, and their limits. `serve/limits.rs` limits the number and lifetime of
 //! connections, and `core/allowlist.rs` decides which API requests are allowed.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -74,7 +73,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// Fails if the certificate cannot be used.
-pub async fn serve(listener: TcpListener, settings: Settings) -> Result<Infallible, CertificateError> {
+pub async fn serve(listener: TcpListener, settings: Settings) -> Result<!, CertificateError> {
     let acceptor = TlsAcceptor::from(tls::config(&settings.pem, settings.lookup_certificate)?);
     let server = Arc::new(Server {
         key: Key::new(&settings.pem),
@@ -94,7 +93,7 @@ pub async fn serve(listener: TcpListener, settings: Settings) -> Result<Infallib
             }
         }
     };
-    Ok(accept(&listener, &mut JoinSet::new(), handle).await)
+    accept(&listener, &mut JoinSet::new(), handle).await
 }
 
 async fn serve_connection(
@@ -111,7 +110,7 @@ async fn serve_connection(
     let service = service_fn(|request| {
         let server = Arc::clone(&server);
         let permit = Arc::clone(&permit);
-        async move { Ok::<_, Infallible>(handle_request(&server, &permit, request).await) }
+        async move { Ok::<_, !>(handle_request(&server, &permit, request).await) }
     });
     let stream = TokioIo::new(stream);
     let result = if is_http2 {

@@ -10,7 +10,6 @@
 //! Nothing is counted while metrics are off. `control/orchestrator/src/metrics_settings.rs` defines the
 //! setting. If the port is in use, binding is retried periodically.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,7 +57,7 @@ pub async fn run(
         let current = settings(&desired.borrow_and_update());
         tokio::select! {
             Ok(_) = desired.wait_for(|desired| settings(desired) != current) => {}
-            never = serve(&source, current.clone(), &set_error) => match never {},
+            never = serve(&source, current.clone(), &set_error) => never,
         }
     }
 }
@@ -67,11 +66,11 @@ async fn serve(
     source: &Arc<Collector>,
     config: Option<MetricsAssignment>,
     set_error: impl Fn(Option<String>),
-) -> Infallible {
+) -> ! {
     let Some(settings) = config else {
         *source.counters.lock().await = Counters::default();
         set_error(None);
-        return std::future::pending().await;
+        std::future::pending::<!>().await
     };
     let listen = match (
         settings.listen.parse(),

@@ -5,7 +5,6 @@
 //! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports
 //! `skep migrate` (`agent/migrate-common/src/port_forwarding.rs`).
 
-use std::convert::Infallible;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -234,7 +233,7 @@ fn reexec() -> anyhow::Error {
 }
 
 /// Resumes the swarm membership, sends READY to systemd, and keeps the status line up to date.
-async fn run_daemon(daemon: Arc<Daemon>, unlock_key: Option<UnlockKey>) -> Infallible {
+async fn run_daemon(daemon: Arc<Daemon>, unlock_key: Option<UnlockKey>) -> ! {
     resume(&daemon, unlock_key).await;
     tokio::spawn(watch_address(daemon.clone()));
     tokio::spawn(report_findings(daemon.clone()));

@@ -5,7 +5,6 @@
 //! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker
 //! therefore does not close the socket, and containers that have mounted it can keep using it.
 
-use std::convert::Infallible;
 use std::io::{self, stdin};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -85,7 +84,7 @@ impl Relay {
         })
     }
 
-    pub async fn serve(self: Arc<Relay>, listener: UnixListener) -> Infallible {
+    pub async fn serve(self: Arc<Relay>, listener: UnixListener) -> ! {
         loop {
             let client = next_connection(&listener).await;
             let relay = self.clone();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response, Url};
-use rustls::crypto::ring::default_provider;
+use skep_common::crypto_provider;
 
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
@@ -46,7 +46,7 @@ fn causes(error: &reqwest::Error) -> String {
 pub fn client(url: &str, roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
     // reqwest panics unless rustls has a default crypto provider. Installing one fails only if one is already
     // installed.
-    default_provider().install_default().ok();
+    crypto_provider().install_default().ok();
     let mut builder = Client::builder()
         // ACME requires this header (RFC 8555, 6.1).
         .user_agent(format!("skep/{}", skep_common::version::get()))

@@ -34,7 +34,7 @@ pub fn runtime(max_workers: usize) -> io::Result<Runtime> {
 /// # Errors
 /// Fails if a provider is installed already.
 pub fn install_tls_provider() -> anyhow::Result<()> {
-    let chosen = rustls::crypto::ring::default_provider().install_default();
+    let chosen = skep_common::crypto_provider().install_default();
     chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
 }
 

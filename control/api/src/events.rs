@@ -4,7 +4,6 @@
 
 pub(crate) mod history;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +65,7 @@ pub async fn watch(api: Arc<Api>) {
             let next_manager = match &manager {
                 Some(manager) => tokio::select! {
                     next_manager = manager_change => next_manager,
-                    never = watch_manager(&api, manager) => match never {},
+                    never = watch_manager(&api, manager) => never,
                 },
                 None => manager_change.await,
             };
@@ -79,7 +78,7 @@ pub async fn watch(api: Arc<Api>) {
     }
 }
 
-async fn watch_manager(api: &Api, manager: &Manager) -> Infallible {
+async fn watch_manager(api: &Api, manager: &Manager) -> ! {
     // Wait until this manager has caught up with the Raft log. A manager that has just started would
     // otherwise publish old changes as new events.
     while manager.barrier().await.is_err() {

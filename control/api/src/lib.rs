@@ -60,7 +60,6 @@ mod tests;
 mod upgrade;
 mod volumes;
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -206,7 +205,7 @@ where
             stages.send_replace(RequestStage::Responded);
             let is_refusal = response.status().is_client_error() || response.status().is_server_error();
             refused.store(is_refusal, Ordering::Relaxed);
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
     // Like the socket of Docker 29.2 and later, this one serves both HTTP/1 and HTTP/2.

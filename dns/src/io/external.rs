@@ -2,7 +2,6 @@
 //! Limits the number of connections, and reports ports that are in use. `zone_catalog.rs` builds the
 //! responses, and `core/external_quota.rs` limits their rate.
 
-use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -91,11 +90,7 @@ impl Sockets {
     }
 
     /// Serves on these sockets until the returned tasks are dropped. Call this within a tokio runtime.
-    pub fn serve(
-        self,
-        responder: &Arc<Responder>,
-        tls: Arc<ServerConfig>,
-    ) -> io::Result<JoinSet<Infallible>> {
+    pub fn serve(self, responder: &Arc<Responder>, tls: Arc<ServerConfig>) -> io::Result<JoinSet<!>> {
         let mut tasks = JoinSet::new();
         tasks.spawn(serve_udp(UdpSocket::from_std(self.udp)?, Arc::clone(responder)));
         for (listener, tls) in [(self.tcp, None), (self.tls, Some(TlsAcceptor::from(tls)))] {
@@ -133,7 +128,7 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     Ok(socket)
 }
 
-async fn serve_udp(socket: UdpSocket, responder: Arc<Responder>) -> Infallible {
+async fn serve_udp(socket: UdpSocket, responder: Arc<Responder>) -> ! {
     let mut buffer = vec![0; MAX_QUERY_SIZE];
     loop {
         if let Err(error) = handle_batch(&socket, &responder, &mut buffer).await {
@@ -159,7 +154,7 @@ async fn handle_batch(socket: &UdpSocket, responder: &Responder, buffer: &mut [u
     Ok(())
 }
 
-async fn serve_tcp(listener: TcpListener, tls: Option<TlsAcceptor>, responder: Arc<Responder>) -> Infallible {
+async fn serve_tcp(listener: TcpListener, tls: Option<TlsAcceptor>, responder: Arc<Responder>) -> ! {
     let handle_connection = |stream, client| {
         let permit = responder.limiter.acquire(client);
         let tls = tls.clone();

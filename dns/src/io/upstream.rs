@@ -7,7 +7,6 @@
 //! Each query has its own connected socket, so the kernel drops responses from other senders. A random port
 //! and a random id make a response hard to forge (RFC 5452).
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
@@ -224,7 +223,7 @@ async fn exchange_udp(target: &Target, query: &RawQuery) -> io::Result<Vec<u8>> 
 }
 
 /// Calls `send` at growing intervals, until it fails.
-async fn resend<F>(send: impl Fn() -> F) -> io::Result<Infallible>
+async fn resend<F>(send: impl Fn() -> F) -> io::Result<!>
 where
     F: Future<Output = io::Result<usize>>,
 {

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use pem::{EncodeConfig, LineEnding, Pem};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use skep_common::crypto_provider;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 /// The host names of a certificate.
@@ -109,7 +109,7 @@ pub fn bundle(chain: &str, key: &str) -> Result<(String, Certificate), Certifica
     let blocks = blocks.chain([Pem::new(key_label, secret.secret_der())]);
     let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
     let text: String = blocks.map(|block| pem::encode_config(&block, config)).collect();
-    CertifiedKey::from_der(ders, secret, &default_provider()).map_err(|error| match error {
+    CertifiedKey::from_der(ders, secret, &crypto_provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => CertificateError::KeyMismatch,
         other => CertificateError::UnsupportedKey(other.to_string()),
     })?;

@@ -82,7 +82,7 @@ impl ProxyHttp for Proxy {
 
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    rustls::crypto::ring::default_provider()
+    skep_common::crypto_provider()
         .install_default()
         .map_err(|_| anyhow!("a TLS provider is installed already"))?;
     let config = ServerConf {

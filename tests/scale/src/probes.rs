@@ -3,7 +3,6 @@
 //! addresses of all light nodes must be local.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io::IoSlice;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::AsRawFd;
@@ -63,11 +62,7 @@ struct Probes {
 }
 
 /// Plays all members but the one with `real_address`. Returns only with an error.
-pub async fn run(
-    members: Members,
-    real_address: Ipv4Addr,
-    traffic: Arc<Mutex<Traffic>>,
-) -> Result<Infallible> {
+pub async fn run(members: Members, real_address: Ipv4Addr, traffic: Arc<Mutex<Traffic>>) -> Result<!> {
     let real = members
         .addresses
         .iter()

@@ -7,7 +7,6 @@
 //! the thread that [`Scheduler`] chooses. The threads of a killed process never get the turn again, so no
 //! destructor runs, as after SIGKILL. Threads outside of the simulation, such as those of the test runner,
 //! get the real system calls.
-#![expect(clippy::unwrap_used, reason = "only tests use this crate")]
 
 pub mod files;
 pub mod sockets;

@@ -160,7 +160,7 @@ fn skip_name(message: &[u8], mut at: usize) -> Option<usize> {
 pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
     let words: Vec<&str> = arguments.first()?.split_whitespace().collect();
     let mut table = Vec::new();
-    for pair in words.chunks_exact(2) {
+    for pair in words.as_chunks::<2>().0 {
         let address: IpAddr = pair[1].parse().map_err(|error| format!("{}: {error}", pair[1]))?;
         let (kind, octets) = match address {
             IpAddr::V4(address) => (A, address.octets().to_vec()),

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
-use rustls::crypto::ring::{default_provider, sign};
+use rustls::crypto::ring::sign;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ServerConfig, ServerConnection};
+use skep_common::crypto_provider;
 use skep_model::desired_state::DesiredState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -57,7 +58,7 @@ pub async fn serve_http(address: SocketAddr, responses: ChallengeResponses) {
 }
 
 pub async fn serve_tls(address: SocketAddr, responses: ChallengeResponses) {
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{CertificateParams, KeyPair};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 use skep_acme::core::settings::Server;
 use skep_acme::io::acme::Acme;
+use skep_common::crypto_provider;
 use skep_manager::Clock;
 
 const RESPONSE: &str = r#"{
@@ -38,7 +38,7 @@ async fn renewal_follows_the_server_window() {
     };
     let directory =
         json!({"newNonce": at, "newAccount": at, "newOrder": at, "renewalInfo": format!("{at}/renewal")});
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -3,7 +3,6 @@
 //! only rises, so the checks can distinguish old reports from new ones.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
@@ -118,7 +117,7 @@ impl Engine {
             "container"
         };
         self.followers.push((kind, follower));
-        let line = |event| Ok::<_, Infallible>(format!("{event}\n"));
+        let line = |event| Ok::<_, !>(format!("{event}\n"));
         let lines = futures_util::stream::poll_fn(move |context| {
             events.poll_recv(context).map(|event| event.map(line))
         });

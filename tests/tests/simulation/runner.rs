@@ -115,9 +115,7 @@ pub fn simulate() {
     let mut rng = SeededRng::new(seed.parse().unwrap());
     let length = std::env::var_os(SHORT_VAR).map_or(Length::Full, |_| Length::Short);
     begin_log();
-    rustls::crypto::ring::default_provider()
-        .install_default()
-        .unwrap();
+    skep_common::crypto_provider().install_default().unwrap();
     skep_manager::observe(checks::watch);
     kernel::begin(SeededRng::new(rng.next_u64()));
     // A new thread has taken no random numbers before the simulation.

@@ -1,7 +1,6 @@
 //! `skep forward`: listens on local ports and forwards each connection to a task.
 //! `control/api/src/port_forward.rs` chooses the task and connects to it.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,15 +76,16 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         );
         open.push((listener, endpoint));
     }
-    let start = |(listener, endpoint)| tokio::spawn(serve(listener, endpoint));
-    let serving: Vec<_> = open.into_iter().map(start).collect();
-    for handle in serving {
-        handle.await?;
-    }
+    let mut serving: JoinSet<!> = open
+        .into_iter()
+        .map(|(listener, endpoint)| serve(listener, endpoint))
+        .collect();
+    // A task ends only if it panics.
+    serving.join_next().await.transpose()?;
     Ok(())
 }
 
-async fn serve(listener: TcpListener, endpoint: String) -> Infallible {
+async fn serve(listener: TcpListener, endpoint: String) -> ! {
     let connect_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CONNECTS));
     let slots = FairLimiter::new(CONNECTION_LIMITS);
     let handle = |stream, client| {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use ring::digest;
 use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 use skep_common::chain;
+use skep_common::crypto_provider;
 
 /// Returns the certificate chain and key in PEM form for a host name, or `None` if there are none.
 pub type CertificateLookup = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -55,7 +55,7 @@ impl ResolvesServerCert for CertResolver {
 /// HTTP/1 connections per host, and streaming responses would use them all.
 pub fn config(pem: &str, lookup: CertificateLookup) -> Result<Arc<ServerConfig>, CertificateError> {
     let fallback = Arc::new(parse_pem(pem)?);
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder.with_protocol_versions(&[&TLS13, &TLS12])?;
     let resolver = Arc::new(CertResolver { lookup, fallback });
     let mut config = builder.with_no_client_auth().with_cert_resolver(resolver);
@@ -66,7 +66,7 @@ pub fn config(pem: &str, lookup: CertificateLookup) -> Result<Arc<ServerConfig>,
 fn parse_pem(pem: &str) -> Result<CertifiedKey, CertificateError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
-    Ok(CertifiedKey::from_der(chain?, key, &default_provider())?)
+    Ok(CertifiedKey::from_der(chain?, key, &crypto_provider())?)
 }
 
 /// SHA-256 of the certificate, as browsers show it.

@@ -1,7 +1,6 @@
 //! The HTTP server for Prometheus. Sets the connection limit and the idle timeout, and rejects clients that
 //! lack permission.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,11 +48,7 @@ const MAX_HEADER_SIZE: usize = 16 << 10;
 type HttpResponse = Response<Full<Bytes>>;
 
 /// Serves until the future is dropped.
-pub async fn serve(
-    listener: TcpListener,
-    source: &Arc<Collector>,
-    settings: &MetricsAssignment,
-) -> Infallible {
+pub async fn serve(listener: TcpListener, source: &Arc<Collector>, settings: &MetricsAssignment) -> ! {
     let is_allowed = |client| {
         let client = source.driver.resolve_alias(client);
         may_read(client, settings, &source.context.desired.borrow().assignments)
@@ -73,7 +68,7 @@ async fn accept_connections<F: Future<Output = HttpResponse> + Send>(
     listener: TcpListener,
     is_allowed: impl Fn(IpAddr) -> bool,
     respond: impl Fn(Request<Incoming>, IpAddr) -> F + Clone + Send + Sync + 'static,
-) -> Infallible {
+) -> ! {
     let allowed = FairLimiter::new(CONNECTION_LIMITS);
     let denied = FairLimiter::new(CONNECTION_LIMITS);
     let connection = |stream, client| {
@@ -106,7 +101,7 @@ async fn serve_connection<F: Future<Output = HttpResponse>>(
     let service = service_fn(|request| {
         request_received.notify_one();
         permit.renew();
-        respond(request).map(Ok::<_, Infallible>)
+        respond(request).map(Ok::<_, !>)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

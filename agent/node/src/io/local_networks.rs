@@ -2,16 +2,15 @@
 //! `core/local_networks.rs` selects the networks to report to the managers, so that overlay networks avoid
 //! those subnets.
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use ipnet::Ipv4Net;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
-use rtnetlink::{RouteMessageBuilder, new_connection};
 use skep_host::error_format::chain;
 use skep_network::core::constants::ROUTE_PROTOCOL;
-use skep_network::links::io::netlink::{LinkError, Links, netlink_error};
+use skep_network::links::io::dump;
+use skep_network::links::io::netlink::{LinkError, Links, connect};
 use tokio::time::sleep;
 
 use crate::core::local_networks::local_networks;
@@ -25,11 +24,7 @@ const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// # Errors
 /// The routes cannot be listed.
 pub async fn read() -> Result<Vec<String>, LinkError> {
-    let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
-    tokio::spawn(connection);
-    let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let routes = handle.route().get(all).execute().try_collect::<Vec<_>>();
-    let routes = routes.await.map_err(netlink_error("list", "routes"))?;
+    let routes = dump::routes(&connect()?, AddressFamily::Inet).await?;
     let networks: Vec<Ipv4Net> = routes.iter().filter_map(destination).collect();
     Ok(local_networks(&networks))
 }

@@ -231,7 +231,7 @@ async fn write_frames(
 async fn read_frames(
     mut reader: impl AsyncRead + Unpin,
     messages: &mpsc::Sender<IncomingMessage>,
-) -> Result<std::convert::Infallible, Error> {
+) -> Result<!, Error> {
     let mut handshake = wire::Handshake::default();
     read_exact_with_timeout(&mut reader, &mut handshake).await?;
     wire::check_handshake(&handshake)?;

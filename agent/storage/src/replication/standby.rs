@@ -60,7 +60,7 @@ pub async fn run_standby(
     error
 }
 
-type Never = Result<std::convert::Infallible, Error>;
+type Never = Result<!, Error>;
 
 fn serve(
     conn: &Connection,

@@ -151,7 +151,7 @@ impl Transfer<'_> {
         // A pass that runs while the programs are stopped or frozen (`is_last`) does not sync the file
         // system, so it must not start relying on the trace for a file. Without a sync, pages that were dirty
         // before tracing began stay dirty, and the kernel does not report further writes to a dirty page.
-        file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
+        file.tracked = (watched.is_some() && (was_tracked || !self.is_last)).then_some(inode);
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= FULL_READ_INTERVAL);
         let marks = watched.filter(|_| was_tracked && !is_due).cloned().flatten();

@@ -92,7 +92,7 @@ async fn run_session(
     assignment: &watch::Receiver<ReplicationAssignment>,
     status: &watch::Sender<ReplicationStatus>,
     failures: &mut u32,
-) -> Result<std::convert::Infallible, VolumeError> {
+) -> Result<!, VolumeError> {
     let ((mut session, is_relayed), mut skipped) = (host.connect().await?, 0);
     loop {
         let began = Instant::now();

@@ -2,7 +2,6 @@
 //! UDP socket (`udp.rs`), because passing a packet to another thread costs more than encrypting it. The only
 //! way from one to the other is through `sessions.rs`.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
@@ -61,7 +60,7 @@ impl EventLoop {
     ///
     /// # Errors
     /// Fails when the TUN device is removed.
-    pub fn run(mut self) -> io::Result<Infallible> {
+    pub fn run(mut self) -> io::Result<!> {
         let mut next_tick = Instant::now();
         let mut idle_at = next_tick + IDLE_AFTER;
         loop {

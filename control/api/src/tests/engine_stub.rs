@@ -1,6 +1,5 @@
 //! A small stub of the Docker Engine. It responds to the tests' requests and records them.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -42,7 +41,7 @@ impl EngineStub {
                 let stub = serving.clone();
                 let service = service_fn(move |request| {
                     let stub = stub.clone();
-                    async move { Ok::<_, Infallible>(stub.handle(request).await) }
+                    async move { Ok::<_, !>(stub.handle(request).await) }
                 });
                 tokio::spawn(async move {
                     let builder = auto::Builder::new(TokioExecutor::new());

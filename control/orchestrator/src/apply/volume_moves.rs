@@ -20,7 +20,7 @@ pub fn start(state: &mut ClusterState, at: ApplyContext, c: &StartMoves) -> Appl
     let mut moves = state.volume_moves.clone();
     for requested in &c.moves {
         // A failover uses the standby's data, so the source node need not exist any more.
-        let source = Some(&requested.from).filter(|_| requested.recovery_point.is_none());
+        let source = requested.recovery_point.is_none().then_some(&requested.from);
         if let Some(id) = source
             .into_iter()
             .chain([&requested.to])

@@ -3,9 +3,9 @@
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use skep_common::crypto_provider;
 use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 
@@ -65,7 +65,7 @@ async fn connect(client: [u8; 4], server: SocketAddr) -> TcpStream {
 fn certificate() -> (Arc<ServerConfig>, TlsConnector) {
     let generated = rcgen::generate_simple_self_signed([ZONE.to_string()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(crypto_provider());
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let server = server.with_safe_default_protocol_versions().unwrap();
     let chain = vec![generated.cert.der().clone()];

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use aya::Ebpf;
 use aya::programs::links::{FdLink, LinkError, PinnedLink};
-use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
+use aya::programs::tc::{SchedClassifierLink, TcAttach};
 use aya::programs::{LinkOrder, ProgramError};
 use aya::sys::SyscallError;
 
@@ -40,10 +40,11 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
         interface: interface.as_str().into(),
         source,
     };
-    let options = TcAttachOptions::TcxOrder(LinkOrder::first());
-    let id = program
-        .attach_with_options(&interface, point.program.direction(), options)
-        .map_err(failed)?;
+    let options = TcAttach::Tcx {
+        attach_type: point.program.direction(),
+        order: LinkOrder::first(),
+    };
+    let id = program.attach(point.ifindex, options).map_err(failed)?;
     let link = program.take_link(id).map_err(failed)?;
     let link: FdLink = link.try_into().map_err(|source| AttachError::IntoFdLink {
         program: point.program.name(),

@@ -9,9 +9,7 @@ use std::path::Path;
 use aya::Ebpf;
 use aya::programs::ProgramError;
 use aya::programs::links::Link;
-use aya::programs::tc::{
-    NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle, qdisc_add_clsact,
-};
+use aya::programs::tc::{NlOptions, SchedClassifierLink, TcAttach, TcError, TcHandle, qdisc_add_clsact};
 
 use crate::io::attach_point::{AttachError, AttachPoint, Attachment};
 use crate::io::device::{self, DeviceError};
@@ -37,19 +35,20 @@ pub fn attach(object: &mut Ebpf, pins: &Path, attachment: Attachment) -> Result<
         interface: interface.as_str().into(),
         source,
     };
-    match qdisc_add_clsact(&interface) {
+    match qdisc_add_clsact(point.ifindex) {
         Ok(()) => {}
         Err(TcError::NetlinkError(error)) if error.raw_os_error() == Some(libc::EEXIST) => {}
         Err(error) => return Err(failed(error.into())),
     }
     if !replace(object, pins, point)? {
         let program = program_loader::get(object, point.program)?;
-        let options = TcAttachOptions::Netlink(NlOptions {
+        let options = NlOptions {
             priority: PRIORITY,
             handle: handle(pins),
             classid: None,
-        });
-        let attached = program.attach_with_options(&interface, point.program.direction(), options);
+        };
+        let parent = point.program.direction().into();
+        let attached = program.attach(point.ifindex, TcAttach::Netlink { parent, options });
         keep_attached(attached.and_then(|id| program.take_link(id)).map_err(failed)?);
     }
     Ok(bpffs::prepare(&attachment.path(pins))?)
@@ -61,7 +60,7 @@ pub fn replace(object: &mut Ebpf, pins: &Path, point: AttachPoint) -> Result<boo
         return Ok(false);
     };
     let program = program_loader::get(object, point.program)?;
-    let replaced = filter(pins, &interface, point)
+    let replaced = filter(pins, point)
         .and_then(|filter| program.attach_to_link(filter))
         .and_then(|id| program.take_link(id));
     match replaced {
@@ -82,7 +81,7 @@ pub fn replace(object: &mut Ebpf, pins: &Path, point: AttachPoint) -> Result<boo
 pub fn detach(pins: &Path, attachment: Attachment) -> Result<(), AttachError> {
     let point = attachment.point;
     if let Some(interface) = interface_name(point)?
-        && let Err(source) = filter(pins, &interface, point).and_then(Link::detach)
+        && let Err(source) = filter(pins, point).and_then(Link::detach)
         && !is_gone(&source)
     {
         return Err(AttachError::Detach {
@@ -122,7 +121,13 @@ fn is_gone(error: &ProgramError) -> bool {
     matches!(number, Some(libc::ENOENT | libc::EINVAL | libc::ENODEV))
 }
 
-fn filter(pins: &Path, interface: &str, point: AttachPoint) -> Result<SchedClassifierLink, ProgramError> {
-    SchedClassifierLink::attached(interface, point.program.direction(), PRIORITY, handle(pins), None)
-        .map_err(|error| TcError::IoError(error).into())
+fn filter(pins: &Path, point: AttachPoint) -> Result<SchedClassifierLink, ProgramError> {
+    SchedClassifierLink::attached(
+        point.ifindex,
+        point.program.direction().into(),
+        PRIORITY,
+        handle(pins),
+        None,
+    )
+    .map_err(|error| TcError::IoError(error).into())
 }

@@ -145,7 +145,7 @@ impl<K: Pod, V: Pod> HashTable<K, V> {
     }
 
     pub fn insert(&mut self, key: K, value: V) -> Result<(), MapsError> {
-        let result = self.map.insert(key, value, 0);
+        let result = self.map.insert(&key, &value, 0);
         self.check_write(result)
     }
 
@@ -168,7 +168,7 @@ impl<K: Pod + Ord, V: Pod> PrefixMap<K, V> {
     }
 
     pub fn insert(&mut self, (length, key): (u32, K), value: V) -> Result<(), MapsError> {
-        let result = self.map.insert(&Key::new(length, key), value, 0);
+        let result = self.map.insert(&Key::new(length, key), &value, 0);
         self.check_write(result)
     }
 

@@ -139,7 +139,7 @@ impl Bench {
 
     fn set<T: aya::Pod>(&mut self, map: &str, value: T) {
         let mut array: Array<_, T> = self.repeat.map_mut(map).expect(map).try_into().expect(map);
-        array.set(0, value, 0).expect(map);
+        array.set(0, &value, 0).expect(map);
     }
 
     /// Returns the mean cost of `repeat` runs of a program, over a range of ports.

@@ -336,8 +336,8 @@ fn replies_use_entry_node_if_active_node_is_unknown() {
     let mut map: HashMap<_, Address, ActiveNodeValue> = map.try_into().expect("typed");
     for (address, value) in map.iter().collect::<Result<Vec<_>, _>>().expect("read") {
         map.insert(
-            address,
-            ActiveNodeValue {
+            &address,
+            &ActiveNodeValue {
                 updated_s: 0,
                 ..value
             },

@@ -283,7 +283,7 @@ fn write(
     let data = MapData::from_pin(path).expect("pinned");
     let mut map: HashMap<MapData, FlowKey, FlowValue> = Map::HashMap(data).try_into().expect("typed");
     for (key, value) in flows {
-        map.insert(key, value, 0).expect("insert");
+        map.insert(&key, &value, 0).expect("insert");
     }
 }
 

@@ -61,7 +61,11 @@ fn attached_count(space: &NetNs, interface: &str, hook: Hook) -> usize {
         Hook::Tcx => {
             let (_, programs) = space
                 .run(|| {
-                    aya::programs::SchedClassifier::query_tcx(interface, aya::programs::TcAttachType::Ingress)
+                    let interface = std::ffi::CString::new(interface).expect("a name");
+                    aya::programs::SchedClassifier::query_tcx(
+                        interface.as_c_str(),
+                        aya::programs::TcAttachType::Ingress,
+                    )
                 })
                 .expect("query");
             programs.len()

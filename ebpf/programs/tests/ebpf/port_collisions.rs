@@ -236,7 +236,7 @@ fn only_packets_from_a_marked_port_are_searched() {
         assert!(forger.container(40_000, forger::VIP, Kind::Udp));
         assert_eq!(forger.reply_to_container(40_000, Kind::Udp), forger::VIP);
         for row in 0..marks.len() {
-            marks.set(row, [0; 256], 0).expect("clear");
+            marks.set(row, &[0; 256], 0).expect("clear");
         }
         assert_eq!(forger.reply_to_container(40_000, Kind::Udp), app(10));
     });

@@ -292,7 +292,7 @@ fn settle(lab: &mut Lab) {
         let ports: Vec<_> = map.iter().collect::<Result<_, _>>().expect("read");
         for (key, value) in ports {
             let old = PublishedValue { version: 0, ..value };
-            map.insert(key, old, 0).expect("write");
+            map.insert(&key, &old, 0).expect("write");
         }
     }
 }
@@ -468,7 +468,7 @@ fn a_node_cannot_announce_more_flows_than_its_quota() {
     handle.recount().expect("recount");
     let map = Map::Array(MapData::from_pin(lab.nodes[1].pin(maps::ROUTE_COUNTS)).expect("pinned"));
     let mut counts: Array<_, u32> = map.try_into().expect("typed");
-    counts.set(1, u32::MAX, 0).expect("write");
+    counts.set(1, &u32::MAX, 0).expect("write");
     assert_eq!(announce_flows(&mut lab), 5);
     // This exchange gives the announcements time to arrive.
     enter_at(&mut lab, 0);

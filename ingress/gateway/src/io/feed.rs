@@ -5,7 +5,6 @@
 //! The gateway applies the feed and confirms it with a [`GatewayMessage`]. Between feeds, the gateway sends
 //! its counters in further messages. While the agent is down, the gateway keeps the last feed.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -83,7 +82,7 @@ async fn run_session(
     gateway: &Gateway,
     is_ready: &watch::Sender<bool>,
     counters: &mut ReportQueue,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let connected = UnixStream::connect(path).await;
     let stream = connected.map_err(|source| Error::Connect {
         path: path.to_owned(),
@@ -103,7 +102,7 @@ async fn receive(
     writer: &Mutex<OwnedWriteHalf>,
     gateway: &Gateway,
     is_ready: &watch::Sender<bool>,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let mut is_first = true;
     loop {
         let length = reader.read_u32().await.map_err(Error::Disconnected)?;
@@ -140,7 +139,7 @@ async fn report(
     writer: &Mutex<OwnedWriteHalf>,
     gateway: &Gateway,
     counters: &mut ReportQueue,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let mut had_unreachable = false;
     loop {
         // The services are repeated, because the agent forgets them when any process disconnects.

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
-use rustls::crypto::ring::{Ticketer, default_provider};
+use rustls::crypto::ring::Ticketer;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
+use skep_common::crypto_provider;
 
 use super::certificates::{Error, self_signed};
 use super::worker_state::State;
@@ -48,7 +49,7 @@ impl ResolvesServerCert for CertificateResolver {
 /// The system's random number generator fails.
 pub fn config(state: Arc<ArcSwap<State>>) -> Result<Arc<ServerConfig>, Error> {
     let self_signed = self_signed()?;
-    let versions = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let versions = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = versions.with_protocol_versions(&[&TLS13, &TLS12])?;
     let resolver = CertificateResolver { state, self_signed };
     let mut config = builder

@@ -1,7 +1,6 @@
 //! Tests attacks from the internet against a real gateway process. An ordinary client must still be served
 //! during each attack.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -177,7 +176,7 @@ async fn stalled_http2_requests_time_out() {
     let mut events = client.send_request(get("/events")).await.unwrap();
     events.frame().await.unwrap().unwrap();
     // This body never arrives.
-    let body = StreamBody::new(futures_util::stream::pending::<Result<Frame<Bytes>, Infallible>>());
+    let body = StreamBody::new(futures_util::stream::pending::<Result<Frame<Bytes>, !>>());
     let upload = Request::post("https://web.test/")
         .body(BodyExt::boxed(body))
         .unwrap();

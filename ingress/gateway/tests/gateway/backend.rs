@@ -2,7 +2,6 @@
 //! the requests it receives.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -28,7 +27,7 @@ use tokio_rustls::TlsAcceptor;
 
 pub const PORT: u16 = 8000;
 
-pub type Body = BoxBody<Bytes, Infallible>;
+pub type Body = BoxBody<Bytes, !>;
 
 pub struct Task {
     pub backend: Backend,
@@ -124,7 +123,7 @@ async fn serve(
     let service = service_fn(move |request| {
         let id = id.clone();
         let events = events.clone();
-        async move { Ok::<_, Infallible>(handle(request, &id, events).await) }
+        async move { Ok::<_, !>(handle(request, &id, events).await) }
     });
     let server = Builder::new(TokioExecutor::new());
     // Clients may leave in the middle of something.
@@ -265,7 +264,7 @@ async fn grpc(request: Request<Incoming>) -> Response<Body> {
         .unwrap()
 }
 
-fn channel(mut parts: mpsc::Receiver<Result<Frame<Bytes>, Infallible>>) -> Body {
+fn channel(mut parts: mpsc::Receiver<Result<Frame<Bytes>, !>>) -> Body {
     let parts = futures_util::stream::poll_fn(move |context| parts.poll_recv(context));
     BodyExt::boxed(StreamBody::new(parts))
 }

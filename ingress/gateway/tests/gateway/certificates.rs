@@ -36,7 +36,7 @@ pub fn acceptor() -> TlsAcceptor {
         .unwrap()
         .self_signed(&key)
         .unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = ServerConfig::builder_with_provider(Arc::new(skep_common::crypto_provider()));
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -175,7 +175,7 @@ async fn sessions_are_resumed() {
     let mut feed = feed(&[&task]);
     feed.certificates = vec![certificate];
     let fixture = Fixture::new(feed).await;
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = ClientConfig::builder_with_provider(Arc::new(skep_common::crypto_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(
         config.with_root_certificates(roots).with_no_client_auth(),

@@ -1,6 +1,5 @@
 //! Tests that headers, bodies of any size, streams, WebSocket and gRPC pass between clients and tasks.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -249,7 +248,7 @@ async fn large_bodies_pass_in_little_memory() {
     }
     assert_eq!(size, SIZE);
 
-    let (sender, mut parts) = mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
+    let (sender, mut parts) = mpsc::channel::<Result<Frame<Bytes>, !>>(1);
     tokio::spawn(async move {
         let part = Bytes::from(vec![b'x'; 1 << 20]);
         for _ in 0..SIZE >> 20 {
@@ -418,7 +417,7 @@ async fn grpc_passes_with_its_trailers() {
         ..Feed::default()
     };
     let fixture = Fixture::new(feed).await;
-    let (sender, mut parts) = mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
+    let (sender, mut parts) = mpsc::channel::<Result<Frame<Bytes>, !>>(1);
     let body = StreamBody::new(futures_util::stream::poll_fn(move |context| {
         parts.poll_recv(context)
     }));

@@ -34,7 +34,7 @@ pub async fn route(links: &Links, bridge: &GwbridgeEntry, mtu: u32) -> Result<()
             .await,
     );
     for prefix in alias_routes(bridge.address) {
-        let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
+        let mut route = RouteMessageBuilder::<Ipv4Addr>::new_static()
             .destination_prefix(prefix.addr(), prefix.prefix_len())
             .output_interface(bridge.ifindex)
             .gateway(NEXT_HOP)
@@ -67,7 +67,7 @@ pub async fn route_unaliased(
         let has_route = snapshot.own_routes.contains_key(&local.address.into());
         let route = endpoint_route(local.address, local.ifindex).build();
         let changed = match (has_alias, has_route) {
-            (false, false) => links.handle.route().add(route).replace().execute().await,
+            (false, false) => links.handle.route().replace(route).execute().await,
             (true, true) => links.handle.route().del(route).execute().await,
             _ => continue,
         };
@@ -82,9 +82,7 @@ pub async fn route_unaliased(
 /// # Errors
 /// When the kernel refuses.
 pub async fn remove(links: &Links) -> Result<(), LinkError> {
-    let routes = links
-        .routes(RouteMessageBuilder::<Ipv4Addr>::new().build())
-        .await?;
+    let routes = links.routes(AddressFamily::Inet).await?;
     for route in routes {
         let is_own = route.header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL);
         let Some((ifindex, Some(NEXT_HOP))) = read_hops(&route).pop().filter(|_| is_own) else {
@@ -96,7 +94,7 @@ pub async fn remove(links: &Links) -> Result<(), LinkError> {
         neighbour.header.family = AddressFamily::Inet;
         neighbour.header.ifindex = ifindex;
         neighbour.attributes = vec![NeighbourAttribute::Destination(NeighbourAddress::Inet(NEXT_HOP))];
-        let removed = links.handle.neighbours().del(neighbour).execute().await;
+        let removed = links.handle.neighbour().del(neighbour).execute().await;
         unless_gone(removed).map_err(netlink_error("remove neighbour", &NEXT_HOP))?;
     }
     links.remove(BRIDGE_PORT_NAME).await

@@ -1,7 +1,7 @@
 //! Creates the Linux bridge of `docker_gwbridge`, and Skep's port on it.
 
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourState};
-use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth};
+use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth, NeighbourMessageBuilder};
 use skep_ebpf_loader::GATEWAY_MAC;
 
 use crate::io::sysctl;
@@ -18,7 +18,10 @@ pub const BRIDGE_MAC: [u8; 6] = [0x02, 0x73, 0x6b, 0x65, 0x70, 0x62];
 pub async fn ensure_bridge(links: &Links, name: &str) -> Result<(), LinkError> {
     if links.find_by_name(name).await?.is_none() {
         links
-            .add(name, LinkBridge::new(name).address(BRIDGE_MAC.to_vec()).build())
+            .add(
+                name,
+                LinkBridge::new(name).address(BRIDGE_MAC.to_vec()).up().build(),
+            )
             .await?;
         // Docker does the same for the bridges that it creates.
         sysctl::ignore_router_advertisements(name)?;
@@ -56,7 +59,7 @@ pub async fn ensure_port(
     let peer = LinkUnspec::new_with_name(BRIDGE_PORT_PEER_NAME).arp(false).up();
     links.set("set up", BRIDGE_PORT_PEER_NAME, peer.build()).await?;
     let index = links.index_of(BRIDGE_PORT_NAME).await?;
-    let port = LinkUnspec::new_with_index(index)
+    let port = LinkUnspec::new_with_ifindex(index)
         .mtu(mtu)
         .controller(bridge.index)
         .up();
@@ -70,10 +73,11 @@ pub async fn ensure_port(
 /// # Errors
 /// When the kernel refuses.
 pub async fn pin_gateway_mac(links: &Links, port: u32) -> Result<(), LinkError> {
-    let request = links.handle.neighbours().add_bridge(port, &GATEWAY_MAC);
-    let request = request
-        .state(NeighbourState::Noarp)
+    let entry = NeighbourMessageBuilder::new()
+        .ifindex(port)
+        .link_layer_address(&GATEWAY_MAC)
+        .state(NeighbourState::NoArp)
         .flags(NeighbourFlags::Controller | NeighbourFlags::Sticky);
-    let result = request.replace().execute().await;
+    let result = links.handle.neighbour().replace(entry.build()).execute().await;
     result.map_err(netlink_error("add the forwarding entry of", BRIDGE_PORT_NAME))
 }

@@ -47,7 +47,7 @@ impl TestNamespace {
             .address(mac(address).to_vec())
             .setns_by_fd(file.as_raw_fd());
         let pair = LinkMessageBuilder::<LinkVeth>::new(OFFLOAD_TEST_NAME, INNER_NAME)
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer.build())]))
             .mtu(mtu)
             .address(GATEWAY_MAC.to_vec());
         host.add(OFFLOAD_TEST_NAME, pair.build()).await?;
@@ -81,7 +81,7 @@ impl TestNamespace {
 /// Brings the interface up, and returns its index.
 async fn set_up(links: &Links, name: &str) -> anyhow::Result<u32> {
     let index = links.index_of(name).await?;
-    let up = LinkUnspec::new_with_index(index).up();
+    let up = LinkUnspec::new_with_ifindex(index).up();
     links.set("set up", name, up.build()).await?;
     Ok(index)
 }

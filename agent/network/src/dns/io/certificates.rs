@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use skep_common::crypto_provider;
 use skep_dns::zones::SERVER;
 use skep_model::{Assignments, CertificateAssignment};
 use skep_routing::certificate::{self, Names, covers};
@@ -74,7 +74,7 @@ impl Certificates {
     /// Builds the TLS configuration that all connections share. The certificate is chosen again for each
     /// handshake.
     pub fn config(self: &Arc<Self>) -> anyhow::Result<Arc<ServerConfig>> {
-        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
         let builder = builder
             .with_safe_default_protocol_versions()?
             .with_no_client_auth();
@@ -106,11 +106,7 @@ impl CertificateCache {
 fn certified_key(chain: &[u8], key: &[u8]) -> anyhow::Result<Arc<CertifiedKey>> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let key = PrivateKeyDer::from_pem_slice(key)?;
-    Ok(Arc::new(CertifiedKey::from_der(
-        chain?,
-        key,
-        &default_provider(),
-    )?))
+    Ok(Arc::new(CertifiedKey::from_der(chain?, key, &crypto_provider())?))
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute};
 use rtnetlink::RouteMessageBuilder;
 use skep_host::error_format::chain;
 use tokio::sync::watch;
@@ -20,6 +20,7 @@ use crate::core::endpoint::ConnectedEndpoint;
 use crate::driver::core::records::route_placeholder;
 use crate::driver::io::port_handover::connect;
 use crate::io::namespace;
+use crate::links::io::dump;
 use crate::links::io::netlink::{LinkError, netlink_error};
 
 type EndpointsReceiver = watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>>;
@@ -74,9 +75,7 @@ async fn replace_placeholder(local: &ConnectedEndpoint) -> Result<bool, LinkErro
         return Ok(false);
     }
     let (handle, _connection) = connect(path)?;
-    let all = RouteMessageBuilder::<Ipv6Addr>::new().build();
-    let routes = handle.route().get(all).execute().try_collect().await;
-    let routes: Vec<RouteMessage> = routes.map_err(netlink_error("list", "routes"))?;
+    let routes = dump::routes(&handle, AddressFamily::Inet6).await?;
     let destination = RouteAttribute::Destination(RouteAddress::Inet6(address));
     let Some(placeholder) = routes
         .into_iter()
@@ -88,11 +87,11 @@ async fn replace_placeholder(local: &ConnectedEndpoint) -> Result<bool, LinkErro
         .attributes
         .iter()
         .filter(|attribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Oif(_)));
-    let mut default = RouteMessageBuilder::<Ipv6Addr>::new()
+    let mut default = RouteMessageBuilder::<Ipv6Addr>::new_static()
         .priority(BASE_METRIC + local.ifindex)
         .build();
     default.attributes.extend(next_hop.cloned());
-    let added = handle.route().add(default).replace().execute().await;
+    let added = handle.route().replace(default).execute().await;
     added.map_err(netlink_error("add route to", "::/0"))?;
     let deleted = handle.route().del(placeholder).execute().await;
     deleted.map_err(netlink_error("delete route to", &address))?;

@@ -8,10 +8,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
-use netlink_packet_route::route::{RouteHeader, RouteMessage};
-use netlink_packet_route::rule::{RuleAction, RuleAttribute};
-use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::route::RouteHeader;
+use rtnetlink::{Handle, RouteMessageBuilder, RuleMessageBuilder, new_connection};
 use skep_host::error_format::chain;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -19,7 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::driver::core::records::DriverRecords;
 use crate::driver::io::state::Driver;
 use crate::io::namespace;
-use crate::links::io::netlink::{LinkError, errno, netlink_error};
+use crate::links::io::dump;
+use crate::links::io::netlink::{LinkError, drive, errno, netlink_error};
 use crate::links::io::parse::read_hops;
 
 /// How long revoked ports are still forwarded. Docker does not say when the other driver has published them.
@@ -90,13 +90,11 @@ async fn keep_reply_route(records: &DriverRecords, endpoint_id: &str) -> Result<
 /// Opens rtnetlink in a container's network namespace. The handle works until the second value is dropped.
 pub(super) fn connect(path: &Path) -> Result<(Handle, AbortOnDropHandle<()>), LinkError> {
     let (connection, handle, _) = namespace::run_at_path(path, new_connection)?.map_err(LinkError::Open)?;
-    Ok((handle, AbortOnDropHandle::new(tokio::spawn(connection))))
+    Ok((handle, AbortOnDropHandle::new(tokio::spawn(drive(connection)))))
 }
 
 async fn default_gateways(handle: &Handle) -> Result<Vec<Ipv4Addr>, LinkError> {
-    let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let routes = handle.route().get(all).execute().try_collect().await;
-    let routes: Vec<RouteMessage> = routes.map_err(netlink_error("list", "routes"))?;
+    let routes = dump::routes(handle, AddressFamily::Inet).await?;
     let defaults = routes.iter().filter(|route| {
         route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.destination_prefix_length == 0
     });
@@ -114,24 +112,20 @@ async fn route_by_source(
     gateway: Ipv4Addr,
     table: u32,
 ) -> Result<(), LinkError> {
-    let route = RouteMessageBuilder::<Ipv4Addr>::new()
+    let route = RouteMessageBuilder::<Ipv4Addr>::new_static()
         .gateway(gateway)
         .table_id(table);
-    let added = handle.route().add(route.build()).replace().execute().await;
+    let added = handle.route().replace(route.build()).execute().await;
     added.map_err(netlink_error("add route through", &gateway))?;
     let rule = |table, priority| {
-        let rule = handle.rule().add().v4().source_prefix(source, 32);
-        rule.action(RuleAction::ToTable)
+        RuleMessageBuilder::<Ipv4Addr>::new()
+            .source_prefix(source, 32)
             .table_id(table)
             .priority(priority)
     };
-    let mut specific = rule(RouteHeader::RT_TABLE_MAIN.into(), RULE_PRIORITY);
-    specific
-        .message_mut()
-        .attributes
-        .push(RuleAttribute::SuppressPrefixLen(0));
+    let specific = rule(RouteHeader::RT_TABLE_MAIN.into(), RULE_PRIORITY).suppress_prefix_len(0);
     for rule in [specific, rule(table, RULE_PRIORITY + 1)] {
-        match rule.execute().await {
+        match handle.rule().add(rule.build()).execute().await {
             Err(error) if errno(&error) == Some(libc::EEXIST) => {}
             added => added.map_err(netlink_error("add routing rule for", &source))?,
         }

@@ -32,7 +32,7 @@ impl Links {
     pub async fn set_up_wireguard(&self, name: &str, address: Ipv4Addr, mtu: u32) -> Result<(), LinkError> {
         let index = self.index_of(name).await?;
         self.add_address(index, address).await?;
-        let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
+        let up = LinkUnspec::new_with_ifindex(index).mtu(mtu).up().build();
         self.set("set up", name, up).await
     }
 

@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use futures_util::TryStreamExt;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressScope;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use crate::core::constants::ROUTE_PROTOCOL;
 use crate::links::core::interfaces::LOOPBACK_INDEX;
+use crate::links::io::dump::{dump, routes};
 use crate::links::io::netlink::{LinkError, connect, netlink_error};
 use crate::links::io::parse::read_subnet;
 
@@ -32,12 +33,8 @@ impl AnycastRoutes {
     /// # Errors
     /// When the addresses cannot be listed.
     pub async fn addresses(&self) -> Result<BTreeSet<Ipv4Addr>, LinkError> {
-        let request = self.0.address().get().set_link_index_filter(LOOPBACK_INDEX);
-        let messages: Vec<_> = request
-            .execute()
-            .try_collect()
-            .await
-            .map_err(netlink_error("list", "addresses"))?;
+        let messages = dump(|| self.0.address().dump().match_ifindex(LOOPBACK_INDEX).execute()).await;
+        let messages = messages.map_err(netlink_error("list", "addresses"))?;
         let global = messages
             .iter()
             .filter(|message| message.header.scope == AddressScope::Universe);
@@ -53,13 +50,8 @@ impl AnycastRoutes {
     /// # Errors
     /// The first request that the kernel refuses.
     pub async fn sync(&self, desired: &BTreeSet<Ipv4Addr>) -> Result<(), LinkError> {
-        let request = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let all = self.0.route().get(request).execute();
-        let ours = all.try_filter_map(|route| std::future::ready(Ok(destination(&route))));
-        let present: BTreeSet<Ipv4Addr> = ours
-            .try_collect()
-            .await
-            .map_err(netlink_error("list", "routes"))?;
+        let all = routes(&self.0, AddressFamily::Inet).await?;
+        let present: BTreeSet<Ipv4Addr> = all.iter().filter_map(destination).collect();
         for address in present.difference(desired) {
             let removed = self.0.route().del(route(*address)).execute().await;
             removed.map_err(netlink_error("remove the anycast route to", address))?;
@@ -83,7 +75,7 @@ pub async fn remove() -> Result<(), LinkError> {
 /// Builds the host route for `address`. It is a blackhole route without a next hop, so that BGP advertises
 /// this node as the next hop.
 fn route(address: Ipv4Addr) -> RouteMessage {
-    RouteMessageBuilder::<Ipv4Addr>::new()
+    RouteMessageBuilder::<Ipv4Addr>::new_static()
         .destination_prefix(address, 32)
         .table_id(ROUTE_TABLE)
         .kind(RouteType::BlackHole)

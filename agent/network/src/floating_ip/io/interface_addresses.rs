@@ -4,10 +4,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressMessage, AddressProtocol, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage, AddressProtocol,
 };
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -17,6 +17,7 @@ use skep_ebpf_loader::ADDRESS_LIFETIME_S;
 
 use crate::core::constants::ROUTE_PROTOCOL;
 use crate::floating_ip::core::address_plan::{Change, Installed};
+use crate::links::io::dump::{dump, routes};
 use crate::links::io::netlink::{LinkError, connect, netlink_error};
 use crate::links::io::parse::{is_floating_ip, read_subnet};
 
@@ -41,22 +42,16 @@ impl Interfaces {
     /// # Errors
     /// The addresses or routes cannot be listed.
     pub async fn installed(&self) -> Result<Installed, LinkError> {
-        let addresses = self.0.address().get().execute().try_collect::<Vec<_>>();
-        let addresses = addresses.await.map_err(netlink_error("list", "addresses"))?;
-        let mut routes = Vec::new();
-        for all in [
-            RouteMessageBuilder::<Ipv4Addr>::new().build(),
-            RouteMessageBuilder::<Ipv6Addr>::new().build(),
-        ] {
-            let found = self.0.route().get(all).execute().try_collect::<Vec<_>>();
-            routes.extend(found.await.map_err(netlink_error("list", "routes"))?);
-        }
+        let addresses = dump(|| self.0.address().dump().execute()).await;
+        let addresses = addresses.map_err(netlink_error("list", "addresses"))?;
+        let mut all_routes = routes(&self.0, AddressFamily::Inet).await?;
+        all_routes.extend(routes(&self.0, AddressFamily::Inet6).await?);
         let ours = addresses.iter().filter(|message| is_floating_ip(message));
         Ok(Installed {
             addresses: ours
                 .filter_map(|message| Some((message.header.index, read_subnet(message)?.addr())))
                 .collect(),
-            routes: routes.iter().filter_map(read_route).collect(),
+            routes: all_routes.iter().filter_map(read_route).collect(),
         })
     }
 
@@ -79,14 +74,14 @@ impl Interfaces {
     async fn execute(&self, change: Change) -> Result<(), rtnetlink::Error> {
         match change {
             Change::AddRoute(ifindex, subnet) => {
-                let request = self.0.route().add(route(ifindex, subnet));
-                request.replace().execute().await
+                self.0.route().replace(route(ifindex, subnet)).execute().await
             }
             Change::AddAddress(ifindex, address) => {
-                let message = address_message(ifindex, address);
-                let mut request = self.0.address().add(ifindex, address, message.header.prefix_len);
-                *request.message_mut() = message;
-                request.replace().execute().await
+                self.0
+                    .address()
+                    .replace(address_message(ifindex, address))
+                    .execute()
+                    .await
             }
             Change::RemoveAddress(ifindex, address) => {
                 let request = self.0.address().del(address_message(ifindex, address));
@@ -106,20 +101,20 @@ impl Interfaces {
 fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = match address {
-        IpAddr::V4(_) => netlink_packet_route::AddressFamily::Inet,
-        IpAddr::V6(_) => netlink_packet_route::AddressFamily::Inet6,
+        IpAddr::V4(_) => AddressFamily::Inet,
+        IpAddr::V6(_) => AddressFamily::Inet6,
     };
     message.header.prefix_len = IpNet::from(address).prefix_len();
     message.header.index = ifindex;
-    let mut lifetime = CacheInfo::default();
+    let mut lifetime = AddressCacheInfo::default();
     lifetime.ifa_valid = ADDRESS_LIFETIME_S;
     // The address is deprecated from the start, so that the node's own connections do not use it as their
     // source.
     lifetime.ifa_preferred = 0;
     // Duplicate address detection would delay a takeover, and fail while the previous active node still has
     // the address.
-    let mut flags = AddressFlags::Noprefixroute;
-    flags.set(AddressFlags::Nodad, address.is_ipv6());
+    let mut flags = AddressFlags::NoPrefixRoute;
+    flags.set(AddressFlags::NoDad, address.is_ipv6());
     message.attributes = vec![
         AddressAttribute::Local(address),
         AddressAttribute::Address(address),
@@ -132,11 +127,11 @@ fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
 
 fn route(ifindex: u32, subnet: IpNet) -> RouteMessage {
     let mut route = match subnet {
-        IpNet::V4(subnet) => RouteMessageBuilder::<Ipv4Addr>::new()
+        IpNet::V4(subnet) => RouteMessageBuilder::<Ipv4Addr>::new_static()
             .destination_prefix(subnet.network(), subnet.prefix_len())
             .scope(RouteScope::Link)
             .build(),
-        IpNet::V6(subnet) => RouteMessageBuilder::<Ipv6Addr>::new()
+        IpNet::V6(subnet) => RouteMessageBuilder::<Ipv6Addr>::new_static()
             .destination_prefix(subnet.network(), subnet.prefix_len())
             .build(),
     };
@@ -171,7 +166,7 @@ fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
 
 fn ignore_errno(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {
     match result {
-        Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -code => Ok(()),
+        Err(rtnetlink::Error::NetlinkError(message)) if message.code == -code => Ok(()),
         result => result,
     }
 }

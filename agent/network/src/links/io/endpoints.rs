@@ -19,7 +19,7 @@ use crate::links::io::node_links::set_node_sysctls;
 
 /// The route to a container's address through the host end of its veth, in the main table.
 pub(crate) fn endpoint_route(address: Ipv4Addr, ifindex: u32) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new()
+    RouteMessageBuilder::<Ipv4Addr>::new_static()
         .destination_prefix(address, 32)
         .output_interface(ifindex)
         .scope(RouteScope::Link)
@@ -47,7 +47,7 @@ impl Links {
             .mtu(mtu)
             .address(mac(address).to_vec());
         let pair = LinkMessageBuilder::<LinkVeth>::new(host_name, container_name)
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer.build())]))
             .mtu(mtu)
             .address(GATEWAY_MAC.to_vec());
         self.add(host_name, pair.build()).await?;
@@ -108,7 +108,9 @@ impl Links {
     /// the container.
     async fn configure_endpoint(&self, name: &str, index: u32, address: Ipv4Addr) -> Result<(), LinkError> {
         sysctl::configure_container_facing(name)?;
-        let up = LinkUnspec::new_with_index(index).link_group(ENDPOINT_GROUP).up();
+        let up = LinkUnspec::new_with_ifindex(index)
+            .link_group(ENDPOINT_GROUP)
+            .up();
         self.set("set up", name, up.build()).await?;
         let route = endpoint_route(address, index).table_id(ENDPOINT_TABLE);
         self.replace_route(route.build(), address).await?;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use futures_util::TryStreamExt;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
 
 use crate::links::core::interfaces::Neighbours;
+use crate::links::io::dump::dump;
 use crate::links::io::netlink::{LinkError, Links, netlink_error};
 
 impl Links {
@@ -36,7 +36,7 @@ impl Links {
 
     async fn neighbour_messages(&self) -> Result<Vec<NeighbourMessage>, LinkError> {
         let _guard = self.dump_lock.lock().await;
-        let messages = self.handle.neighbours().get().execute().try_collect().await;
+        let messages = dump(|| self.handle.neighbour().dump().execute()).await;
         messages.map_err(netlink_error("list", "neighbours"))
     }
 }

@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkMessage;
 use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use nix::sys::socket::{MsgFlags, SockProtocol, recv};
-use rtnetlink::{Handle, MulticastGroup, RouteMessageBuilder, new_connection};
-use skep_common::FileError;
+use rtnetlink::{Handle, MulticastGroup, NeighbourMessageBuilder, RouteMessageBuilder, new_connection};
 use skep_host::error_format::chain;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -25,42 +25,15 @@ use tokio::time::sleep;
 use crate::core::constants::ROUTE_PROTOCOL;
 use crate::io::async_fd::subscribe_netlink;
 use crate::links::core::interfaces::{Link, Snapshot};
+use crate::links::io::dump::{dump, routes};
+pub use crate::links::io::netlink_errors::{LinkError, netlink_error};
+pub(crate) use crate::links::io::netlink_errors::{errno, unless_gone};
 use crate::links::io::parse::{
     is_bridge, is_floating_ip, read_hops, read_link, read_route, read_route_v6, read_subnet,
 };
 
 /// The pause after a failure to receive rtnetlink events.
 const RECEIVE_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-#[derive(Debug, thiserror::Error)]
-pub enum LinkError {
-    #[error("open rtnetlink: {0}")]
-    Open(#[source] io::Error),
-    #[error("{operation} {object}: {source}")]
-    Change {
-        operation: &'static str,
-        object: String,
-        source: rtnetlink::Error,
-    },
-    #[error("interface {0} is gone right after it was created")]
-    Vanished(String),
-    #[error(
-        "VXLAN device {name} holds UDP port {port}: remove it, or give the swarm another --data-path-port"
-    )]
-    PortTaken { name: String, port: u16 },
-    #[error(transparent)]
-    File(#[from] FileError),
-}
-
-impl LinkError {
-    /// Whether the error means that the interface name is already in use.
-    pub fn is_name_in_use(&self) -> bool {
-        let Self::Change { source, .. } = self else {
-            return false;
-        };
-        matches!(source, rtnetlink::Error::NetlinkError(message) if message.raw_code() == -libc::EEXIST)
-    }
-}
 
 /// An rtnetlink connection to the kernel. Cloning it is cheap.
 #[derive(Debug, Clone)]
@@ -128,12 +101,10 @@ impl Links {
             links: links.collect(),
             ..Snapshot::default()
         };
-        let all_v4 = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        for route in self.routes(all_v4).await? {
+        for route in self.routes(AddressFamily::Inet).await? {
             read_route(&route, &mut snapshot);
         }
-        let all_v6 = RouteMessageBuilder::<Ipv6Addr>::new().build();
-        for route in self.routes(all_v6).await? {
+        for route in self.routes(AddressFamily::Inet6).await? {
             read_route_v6(&route, &mut snapshot);
         }
         Ok(snapshot)
@@ -141,13 +112,13 @@ impl Links {
 
     async fn interfaces(&self) -> Result<Vec<LinkMessage>, LinkError> {
         let _guard = self.dump_lock.lock().await;
-        let messages = self.handle.link().get().execute().try_collect().await;
+        let messages = dump(|| self.handle.link().dump().execute()).await;
         messages.map_err(netlink_error("list", "interfaces"))
     }
 
     async fn subnets(&self) -> Result<BTreeMap<u32, Vec<IpNet>>, LinkError> {
         let guard = self.dump_lock.lock().await;
-        let messages = self.handle.address().get().execute().try_collect().await;
+        let messages = dump(|| self.handle.address().dump().execute()).await;
         drop(guard);
         let messages: Vec<AddressMessage> = messages.map_err(netlink_error("list", "addresses"))?;
         let mut subnets: BTreeMap<u32, Vec<IpNet>> = BTreeMap::new();
@@ -159,10 +130,9 @@ impl Links {
         Ok(subnets)
     }
 
-    pub(crate) async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
+    pub(crate) async fn routes(&self, family: AddressFamily) -> Result<Vec<RouteMessage>, LinkError> {
         let _guard = self.dump_lock.lock().await;
-        let messages = self.handle.route().get(all).execute().try_collect().await;
-        messages.map_err(netlink_error("list", "routes"))
+        routes(&self.handle, family).await
     }
 
     /// Returns the index of the interface through which the kernel routes packets to `address`.
@@ -173,11 +143,8 @@ impl Links {
         let request = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(address, 32)
             .build();
-        let mut responses = self.handle.route().get(request).execute();
-        let route = responses
-            .try_next()
-            .await
-            .map_err(netlink_error("find a route to", &address))?;
+        let lookup = async { self.handle.route().lookup(request)?.execute().try_next().await };
+        let route = lookup.await.map_err(netlink_error("find a route to", &address))?;
         Ok(route.and_then(|route| read_hops(&route).first().map(|(interface, _)| *interface)))
     }
 
@@ -202,9 +169,9 @@ impl Links {
         let Some(link) = self.find_by_name(name).await? else {
             return Ok(());
         };
-        match self.handle.link().del(link.index).execute().await {
+        match self.handle.link().del_ifindex(link.index).execute().await {
             // The interface vanished after the lookup.
-            Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -libc::ENODEV => Ok(()),
+            Err(rtnetlink::Error::NetlinkError(message)) if message.code == -libc::ENODEV => Ok(()),
             result => result.map_err(netlink_error("remove", &name)),
         }
     }
@@ -225,8 +192,8 @@ impl Links {
     }
 
     pub(crate) async fn add_address(&self, interface: u32, address: Ipv4Addr) -> Result<(), LinkError> {
-        let request = self.handle.address().add(interface, address.into(), 32);
-        let result = request.replace().execute().await;
+        let request = self.handle.address().replace_ip(interface, address.into(), 32);
+        let result = request.execute().await;
         result.map_err(netlink_error("add address", &address))
     }
 
@@ -237,7 +204,7 @@ impl Links {
         interface: u32,
         source: Option<Ipv4Addr>,
     ) -> Result<(), LinkError> {
-        let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
+        let mut route = RouteMessageBuilder::<Ipv4Addr>::new_static()
             .destination_prefix(address, prefix)
             .output_interface(interface)
             .scope(RouteScope::Link)
@@ -254,7 +221,7 @@ impl Links {
         route: RouteMessage,
         destination: impl ToString,
     ) -> Result<(), LinkError> {
-        let result = self.handle.route().add(route).replace().execute().await;
+        let result = self.handle.route().replace(route).execute().await;
         result.map_err(netlink_error("add route to", &destination))
     }
 
@@ -264,17 +231,30 @@ impl Links {
         interface: u32,
         mac: &[u8],
     ) -> Result<(), LinkError> {
-        let request = self.handle.neighbours().add(interface, address);
-        let result = request.link_layer_address(mac).replace().execute().await;
+        let entry = NeighbourMessageBuilder::new()
+            .ifindex(interface)
+            .destination(address)
+            .link_layer_address(mac);
+        let result = self.handle.neighbour().replace(entry.build()).execute().await;
         result.map_err(netlink_error("add neighbour", &address))
     }
 }
 
 /// Opens an rtnetlink connection, and spawns the task that drives it.
-pub(crate) fn connect() -> Result<Handle, LinkError> {
+///
+/// # Errors
+/// When the socket cannot be opened.
+pub fn connect() -> Result<Handle, LinkError> {
     let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
-    tokio::spawn(connection);
+    tokio::spawn(drive(connection));
     Ok(handle)
+}
+
+/// Runs a connection. If it fails, all requests on its handles fail too.
+pub(crate) async fn drive<E: std::error::Error + 'static>(connection: impl Future<Output = Result<(), E>>) {
+    if let Err(error) = connection.await {
+        tracing::warn!(error = %chain(&error), "an rtnetlink connection has failed");
+    }
 }
 
 fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
@@ -289,40 +269,6 @@ fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
     ];
     let mask = groups.map(|group| 1 << (group as u32 - 1)).iter().sum();
     subscribe_netlink(SockProtocol::NetlinkRoute, mask)
-}
-
-pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {
-    match error {
-        rtnetlink::Error::NetlinkError(message) => Some(-message.raw_code()),
-        _ => None,
-    }
-}
-
-/// Ignores the error for an interface, route or rule that has vanished since it was listed.
-pub(crate) fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
-    match result {
-        Err(error)
-            if matches!(
-                errno(&error),
-                Some(libc::ENODEV | libc::ENETDOWN | libc::ESRCH | libc::ENOENT)
-            ) =>
-        {
-            Ok(())
-        }
-        result => result,
-    }
-}
-
-pub fn netlink_error<T: ToString + ?Sized>(
-    operation: &'static str,
-    object: &T,
-) -> impl FnOnce(rtnetlink::Error) -> LinkError {
-    let object = object.to_string();
-    move |source| LinkError::Change {
-        operation,
-        object,
-        source,
-    }
 }
 
 #[cfg(test)]
@@ -363,6 +309,34 @@ mod tests {
             }
         };
         test_namespace::run("", || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(test);
+        });
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn interfaces_are_listed_while_others_come_and_go() {
+        let existing = "seq 100 | sed 's/.*/link add a& type veth peer name b&/' | ip -batch -";
+        let changes = "for i in $(seq 30); do ip link add c type veth peer name d; ip link del c; done";
+        let test = async {
+            let links = Links::open().unwrap();
+            let mut changing = Command::new("sh").args(["-ec", changes]).spawn().unwrap();
+            let mut counts = Vec::new();
+            while counts.is_empty() || changing.try_wait().unwrap().is_none() {
+                let snapshot = links.snapshot().await;
+                counts.push(snapshot.map(|snapshot| {
+                    snapshot
+                        .links
+                        .iter()
+                        .filter(|link| link.name.starts_with('a'))
+                        .count()
+                }));
+            }
+            assert!(changing.wait().unwrap().success());
+            assert!(counts.iter().all(|count| matches!(count, Ok(100))), "{counts:?}");
+        };
+        test_namespace::run(existing, || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(test);
         });

@@ -62,12 +62,12 @@ impl Links {
         for link in [vxlan, tunnel, host, host_peer] {
             let mtu = node_link_mtu(&link.name, mtu);
             if link.mtu != mtu || !link.up {
-                let change = LinkUnspec::new_with_index(link.index).mtu(mtu).up().build();
+                let change = LinkUnspec::new_with_ifindex(link.index).mtu(mtu).up().build();
                 self.set("set up", &link.name, change).await?;
             }
         }
         if host.mac != HOST_MAC {
-            let change = LinkUnspec::new_with_index(host.index).address(HOST_MAC.to_vec());
+            let change = LinkUnspec::new_with_ifindex(host.index).address(HOST_MAC.to_vec());
             self.set("set the MAC address of", HOST_NAME, change.build())
                 .await?;
         }
@@ -123,7 +123,7 @@ impl Links {
         // Move the device to the node's namespace. The device's UDP socket stays behind in the tunnel's
         // namespace, where the device was created.
         let node = File::open("/proc/thread-self/ns/net").map_err(LinkError::Open)?;
-        let change = LinkUnspec::new_with_index(index).setns_by_fd(node.as_raw_fd());
+        let change = LinkUnspec::new_with_ifindex(index).setns_by_fd(node.as_raw_fd());
         inside.set("move", TUNNEL_NAME, change.build()).await
     }
 

@@ -11,7 +11,8 @@ use netlink_packet_route::link::{
     LinkMessage,
 };
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType, RouteVia,
+    RouteAddress, RouteAttribute, RouteMessage, RouteNextHop, RouteNextHopAttribute, RouteProtocol,
+    RouteType, RouteVia,
 };
 
 use crate::core::constants::ROUTE_PROTOCOL;
@@ -124,13 +125,23 @@ fn read_routers_v6(route: &RouteMessage) -> Vec<(u32, Ipv6Addr)> {
             RouteAttribute::MultiPath(hops) => {
                 routers.extend(
                     hops.iter()
-                        .filter_map(|hop| read(hop.interface_index, &hop.attributes)),
+                        .filter_map(|hop| read(hop.interface_index, &router_attributes(hop))),
                 );
             }
             _ => {}
         }
     }
     routers
+}
+
+/// Returns the router of one of several next hops, in the form that a route with one next hop has.
+fn router_attributes(hop: &RouteNextHop) -> Vec<RouteAttribute> {
+    let attributes = hop.attributes.iter().filter_map(|attribute| match attribute {
+        RouteNextHopAttribute::Gateway(address) => Some(RouteAttribute::Gateway(address.clone())),
+        RouteNextHopAttribute::Via(via) => Some(RouteAttribute::Via(via.clone())),
+        _ => None,
+    });
+    attributes.collect()
 }
 
 fn add_next_hops(attributes: &[RouteAttribute], snapshot: &mut Snapshot) {
@@ -145,7 +156,7 @@ fn add_next_hops(attributes: &[RouteAttribute], snapshot: &mut Snapshot) {
             }
             RouteAttribute::MultiPath(hops) => hops
                 .iter()
-                .for_each(|hop| add_next_hops(&hop.attributes, snapshot)),
+                .for_each(|hop| add_next_hops(&router_attributes(hop), snapshot)),
             _ => {}
         }
     }
@@ -162,7 +173,7 @@ pub fn read_hops(route: &RouteMessage) -> Vec<(u32, Option<Ipv4Addr>)> {
             RouteAttribute::Gateway(RouteAddress::Inet(address)) => router = Some(*address),
             RouteAttribute::MultiPath(next) => hops.extend(next.iter().map(|hop| {
                 let router = hop.attributes.iter().find_map(|attribute| match attribute {
-                    RouteAttribute::Gateway(RouteAddress::Inet(address)) => Some(*address),
+                    RouteNextHopAttribute::Gateway(RouteAddress::Inet(address)) => Some(*address),
                     _ => None,
                 });
                 (hop.interface_index, router)

@@ -2,20 +2,20 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
-use rtnetlink::{IpVersion, RouteMessageBuilder};
+use rtnetlink::RouteMessageBuilder;
 
 use crate::core::constants::{MESH_ADDRESS, RESOLVER, ROUTE_PROTOCOL};
 use crate::links::core::interfaces::{NAME_PREFIX, Snapshot};
 use crate::links::core::policy_routing::{
     ENDPOINT_TABLE, NextHop, OwnRule, OwnRules, Routes, Rule, TABLE, desired_rules, own_rules,
 };
+use crate::links::io::dump::dump;
 use crate::links::io::netlink::{LinkError, Links, errno, netlink_error, unless_gone};
 use crate::links::io::parse::read_hops;
 
@@ -40,12 +40,11 @@ impl Links {
                 result = result.and(self.sync_table(snapshot, family, has_copies(&desired)).await);
             }
             for &(kind, priority) in desired.difference(&present) {
-                let mut request = self.handle.rule().add();
-                *request.message_mut() = rule_message(family, kind, priority);
+                let mut rule = rule_message(family, kind, priority);
                 // When systemd-networkd starts, it deletes the rules of all other protocols.
                 let protocol = RuleAttribute::Protocol(RouteProtocol::Kernel);
-                request.message_mut().attributes.push(protocol);
-                let added = request.execute().await;
+                rule.attributes.push(protocol);
+                let added = self.handle.rule().add(rule).execute().await;
                 added.map_err(netlink_error("add routing rule", &priority))?;
             }
             for &(kind, priority) in present.difference(&desired) {
@@ -71,10 +70,16 @@ impl Links {
 
     /// Lists the rules of all families.
     async fn rules(&self) -> Result<Vec<RuleMessage>, LinkError> {
-        let mut request = self.handle.rule().get(IpVersion::V4);
-        request.message_mut().header.family = AddressFamily::Unspec;
         let _guard = self.dump_lock.lock().await;
-        match request.execute().try_collect().await {
+        match dump(|| {
+            self.handle
+                .rule()
+                .dump()
+                .match_family(AddressFamily::Unspec)
+                .execute()
+        })
+        .await
+        {
             // The kernel has no policy routing.
             Err(error) if errno(&error) == Some(libc::EOPNOTSUPP) => Ok(Vec::new()),
             listed => listed.map_err(netlink_error("list", "routing rules")),
@@ -103,9 +108,7 @@ impl Links {
         family: AddressFamily,
         is_used: bool,
     ) -> Result<(), LinkError> {
-        let mut request = RouteMessage::default();
-        request.header.address_family = family;
-        let all = self.routes(request).await?;
+        let all = self.routes(family).await?;
         let present = read_routes(&all, TABLE);
         let mut desired = read_routes(&all, libc::RT_TABLE_MAIN.into());
         desired.retain(|_, hop| {
@@ -116,8 +119,8 @@ impl Links {
         let mut result = Ok(());
         for (destination, hop) in &desired {
             if present.get(destination) != Some(hop) {
-                let request = self.handle.route().add(route_message(*destination, hop));
-                let added = unless_gone(request.replace().execute().await);
+                let request = self.handle.route().replace(route_message(*destination, hop));
+                let added = unless_gone(request.execute().await);
                 result = result.and(added.map_err(netlink_error("copy the route to", destination)));
             }
         }
@@ -156,7 +159,7 @@ fn read_rules(messages: &[RuleMessage], family: AddressFamily) -> Vec<Rule> {
 fn own_attributes(kind: OwnRule) -> Vec<RuleAttribute> {
     let (table, selector) = match kind {
         OwnRule::All => (TABLE, None),
-        OwnRule::Forwarded => (ENDPOINT_TABLE, Some(RuleAttribute::Iifname("lo".to_string()))),
+        OwnRule::Forwarded => (ENDPOINT_TABLE, Some(RuleAttribute::IifName("lo".to_string()))),
         OwnRule::FromResolver => (ENDPOINT_TABLE, Some(RuleAttribute::Source(RESOLVER.into()))),
     };
     [RuleAttribute::Table(table)]
@@ -224,7 +227,7 @@ fn read_route(route: &RouteMessage) -> Option<(IpNet, NextHop)> {
 fn route_message(destination: IpNet, hop: &NextHop) -> RouteMessage {
     match destination {
         IpNet::V4(network) => {
-            let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
+            let mut route = RouteMessageBuilder::<Ipv4Addr>::new_static()
                 .destination_prefix(network.addr(), network.prefix_len());
             route = match hop.gateway {
                 Some(gateway) => route.gateway(gateway).onlink(),
@@ -236,7 +239,7 @@ fn route_message(destination: IpNet, hop: &NextHop) -> RouteMessage {
             in_table(route, hop)
         }
         IpNet::V6(network) => {
-            let route = RouteMessageBuilder::<Ipv6Addr>::new();
+            let route = RouteMessageBuilder::<Ipv6Addr>::new_static();
             in_table(
                 route.destination_prefix(network.addr(), network.prefix_len()),
                 hop,

@@ -2,7 +2,6 @@
 //! displaced if the load balancer would no longer choose its task, usually after scaling. Nodes that receive
 //! an announcement store a route to the flow. See `ebpf/programs/src/mesh.rs` for how packets use the routes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ fn round(routes: &FlowRoutes) -> Result<(), DatapathError> {
 async fn run<T: Clone, F: Future<Output = ()>>(
     mut input: watch::Receiver<T>,
     mut round: impl FnMut(T) -> F,
-) -> Infallible {
+) -> ! {
     let mut delay = FlowRoutes::INTERVAL;
     loop {
         let started = Instant::now();
@@ -89,7 +88,7 @@ mod tests {
             sleep(Duration::from_millis(duration_ms))
         };
         tokio::select! {
-            never = run(receiver, round) => match never {},
+            never = run(receiver, round) => never,
             () = script => {}
         }
         starts

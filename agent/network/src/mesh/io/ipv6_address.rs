@@ -33,7 +33,7 @@ impl Links {
         }
         if link.mtu < MIN_MTU_V6 {
             for (links, index) in [(self, local.ifindex), (&inside, link.index)] {
-                let message = LinkUnspec::new_with_index(index).mtu(MIN_MTU_V6).build();
+                let message = LinkUnspec::new_with_ifindex(index).mtu(MIN_MTU_V6).build();
                 links.set("raise the MTU of", &link.name, message).await?;
             }
         }
@@ -49,21 +49,20 @@ impl Links {
         let mut request = self
             .handle
             .address()
-            .add(index, address, SUBNET.prefix_len())
-            .replace();
+            .replace_ip(index, address, SUBNET.prefix_len());
         request
             .message_mut()
             .attributes
-            .push(AddressAttribute::Flags(AddressFlags::Nodad));
+            .push(AddressAttribute::Flags(AddressFlags::NoDad));
         request
             .execute()
             .await
             .map_err(netlink_error("add address", &address))?;
-        let route = RouteMessageBuilder::<Ipv6Addr>::new()
+        let route = RouteMessageBuilder::<Ipv6Addr>::new_static()
             .output_interface(index)
             .gateway(GATEWAY)
             .priority(ROUTE_METRIC);
-        let request = self.handle.route().add(route.build()).replace();
+        let request = self.handle.route().replace(route.build());
         request
             .execute()
             .await

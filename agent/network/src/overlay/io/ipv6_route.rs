@@ -20,7 +20,7 @@ impl Links {
         let result = async {
             sysctl::route_ipv6(&link.name)?;
             self.add_neighbour(address.into(), link.index, &mac).await?;
-            let route = RouteMessageBuilder::<Ipv6Addr>::new()
+            let route = RouteMessageBuilder::<Ipv6Addr>::new_static()
                 .destination_prefix(address, 128)
                 .output_interface(link.index)
                 .protocol(RouteProtocol::Other(ROUTE_PROTOCOL));

@@ -3,7 +3,6 @@
 //! pull.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +31,7 @@ pub const PULLED_IMAGE: &str = "pulled";
 /// No process has this id.
 const UNUSED_PID: u32 = 1 << 30;
 
-type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
+type HttpResponse = Response<UnsyncBoxBody<Bytes, !>>;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
@@ -128,7 +127,7 @@ impl ScriptedEngine {
         }
     }
 
-    async fn handle(self, request: Request<Incoming>) -> Result<HttpResponse, Infallible> {
+    async fn handle(self, request: Request<Incoming>) -> Result<HttpResponse, !> {
         let method = request.method().clone();
         let uri = request.uri().clone();
         let body = request.into_body().collect().await.unwrap().to_bytes();

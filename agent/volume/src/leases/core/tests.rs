@@ -247,7 +247,7 @@ impl Sim {
 
     fn restart(&mut self, number: usize) {
         let host = &mut self.hosts[number];
-        let votes = Some(host.witness.votes.clone()).filter(|_| self.bug != Bug::WitnessForgetsVotes);
+        let votes = (self.bug != Bug::WitnessForgetsVotes).then(|| host.witness.votes.clone());
         host.witness = Witness::new(name(number), votes.unwrap_or_default());
         if let (Bug::WitnessSkipsItsWait, Some(item)) = (self.bug, &host.item.1) {
             host.witness.vote_if_due(item, Duration::ZERO);

@@ -165,7 +165,7 @@ impl Model {
             }),
             Event::Move(name, to) => {
                 let from = local_volumes::only_node(&self.world.state, name).map(|node| node.id.clone());
-                let to = Some(self.hosts[to].node_id.clone()).filter(|_| self.is_member(to));
+                let to = self.is_member(to).then(|| self.hosts[to].node_id.clone());
                 from.zip(to).inspect(|(from, to)| self.start_move(name, from, to));
             }
             Event::Backup(host) => self.start_jobs(host, VolumeJobKind::Backup),

@@ -302,11 +302,17 @@ macro_rules! program {
 program!(socket_connect4, connect4, connect, V4);
 program!(
     /// Handles IPv6 sockets, including IPv4-mapped destinations.
-    socket_connect6, connect6, connect, V6
+    socket_connect6,
+    connect6,
+    connect,
+    V6
 );
 program!(
     /// Handles `sendmsg` to IPv4 addresses, including IPv4-mapped ones.
-    socket_sendmsg4, sendmsg4, send, V4
+    socket_sendmsg4,
+    sendmsg4,
+    send,
+    V4
 );
 program!(socket_sendmsg6, sendmsg6, send, V6);
 program!(socket_recvmsg4, recvmsg4, restore_peer, V4);

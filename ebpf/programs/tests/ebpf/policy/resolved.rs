@@ -25,7 +25,7 @@ fn change_values<K: Pod, V: Pod>(lab: &Lab, map: map_spec::Map<K, V>, change: im
     let entries: Vec<(K, V)> = map.iter().collect::<Result<_, _>>().expect("entries");
     for (key, mut value) in entries {
         change(&mut value);
-        map.insert(key, value, 0).expect("insert");
+        map.insert(&key, &value, 0).expect("insert");
     }
 }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use ring::digest::{SHA256, digest};
 use rustls::SignatureAlgorithm;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
 use rustls::sign::CertifiedKey;
+use skep_common::crypto_provider;
 use skep_routing::feed::Challenge;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -56,7 +56,7 @@ pub fn certificate(pem: &str) -> Result<LoadedCertificate, Error> {
         return Err(Error::NoDnsNames);
     }
     let not_after = parsed.validity().not_after.timestamp();
-    let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
+    let key = Arc::new(CertifiedKey::from_der(chain, key, &crypto_provider())?);
     Ok(LoadedCertificate {
         names,
         not_after,
@@ -94,7 +94,7 @@ fn sign(certificate: CertificateParams) -> Result<Arc<CertifiedKey>, Error> {
     let certificate = certificate.self_signed(&key)?;
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| Error::Unreadable)?;
     // `CertifiedKey::from_der` would reject the ACME extension as unknown.
-    let key = default_provider().key_provider.load_private_key(key)?;
+    let key = crypto_provider().key_provider.load_private_key(key)?;
     Ok(Arc::new(CertifiedKey::new(vec![certificate.der().clone()], key)))
 }
 

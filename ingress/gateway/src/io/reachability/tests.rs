@@ -181,7 +181,9 @@ async fn only_a_response_in_another_protocol_fails_a_probe() {
 async fn a_task_with_a_self_signed_certificate_passes() {
     let key = rcgen::generate_simple_self_signed(["task".to_string()]).unwrap();
     let private = rustls::pki_types::PrivateKeyDer::Pkcs8(key.signing_key.serialize_der().into());
-    let config = rustls::ServerConfig::builder()
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(skep_common::crypto_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![key.cert.der().clone()], private);
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
