@@ -38,7 +38,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiReque
     } else {
         remote_containers::forward(api, &state, task, port, call).await?
     };
-    if let Ok(description) = HeaderValue::from_str(&description) {
+    if let Ok(description) = HeaderValue::from_bytes(description.as_bytes()) {
         response.headers_mut().insert(TASK_HEADER, description);
     }
     Ok(response)

@@ -280,7 +280,8 @@ impl Controller {
         mut progress: Progress,
     ) -> Result<(), StepError> {
         progress.provider_version = context.inventory.dns_challenges.version(names);
-        let key = KeyPair::generate()?.serialize_pem();
+        // rcgen's default is P-384, which makes each handshake much slower.
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
         Ok(self.store.create_order(names, key, &progress).await?)
     }
 

@@ -198,6 +198,6 @@ pub fn header_name(text: &str) -> Result<HeaderName, LabelError> {
 
 /// Joins the lines of a value by spaces, as Traefik does.
 pub fn header_value(text: &str) -> Result<HeaderValue, LabelError> {
-    HeaderValue::from_str(text.replace(['\r', '\n'], " ").trim_ascii())
+    HeaderValue::from_bytes(text.replace(['\r', '\n'], " ").trim_ascii().as_bytes())
         .map_err(|_| invalid!("`{text}` has characters that no header may have"))
 }

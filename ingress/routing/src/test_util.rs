@@ -56,7 +56,8 @@ impl TestRequest {
 
     pub fn header(mut self, name: &str, value: &str) -> TestRequest {
         let name = HeaderName::from_bytes(name.as_bytes()).unwrap();
-        self.headers.append(name, HeaderValue::from_str(value).unwrap());
+        self.headers
+            .append(name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
         self
     }
 

@@ -474,7 +474,7 @@ mod tests {
     }
 
     async fn open(fake: FakeServer) -> Acme {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root = CertificateParams::new(["acme.test".to_string()]).unwrap();
         let server = Server {
             url: URL.to_string(),

@@ -123,7 +123,7 @@ fn run(input: &[u8]) {
             .into_iter()
             .chain(header);
         let headers: HeaderMap = headers
-            .map(|(name, value)| (name, HeaderValue::from_str(value).unwrap()))
+            .map(|(name, value)| (name, HeaderValue::from_bytes(value.as_bytes()).unwrap()))
             .collect();
         let request = Request {
             method: &Method::GET,

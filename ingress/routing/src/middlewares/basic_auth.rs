@@ -85,7 +85,7 @@ impl Middleware for BasicAuth {
         if let Some(header) = &self.name_header {
             // If the user name is not a valid header value, set an empty value, so that any header that the
             // client sent is still overwritten.
-            let value = HeaderValue::from_str(&name).unwrap_or(HeaderValue::from_static(""));
+            let value = HeaderValue::from_bytes(name.as_bytes()).unwrap_or(HeaderValue::from_static(""));
             context.remove_client_headers(|name| name == header.as_str().replace('_', "-"));
             context.edit(HeaderEdit::Set(header.clone(), value));
         }

@@ -188,7 +188,7 @@ impl ForwardAuth {
         for (name, value) in forwarded {
             // Only the path could contain characters that are invalid in a header, and those are already
             // encoded.
-            if let Ok(value) = HeaderValue::from_str(&value) {
+            if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
                 headers.insert(HeaderName::from_static(name), value);
             }
         }
@@ -244,8 +244,8 @@ impl ForwardAuth {
                     .to_str()
                     .ok()
                     .filter(|_| name == LOCATION && !self.keeps_location);
-                let absolute =
-                    location.and_then(|location| HeaderValue::from_str(&self.absolute(location)).ok());
+                let absolute = location
+                    .and_then(|location| HeaderValue::from_bytes(self.absolute(location).as_bytes()).ok());
                 (name.clone(), absolute.unwrap_or_else(|| value.clone()))
             });
         Reply {

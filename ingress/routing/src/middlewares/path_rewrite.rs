@@ -112,7 +112,7 @@ impl Middleware for ReplacePathRegex {
 }
 
 fn add_header(context: &mut RequestContext<'_>, name: HeaderName, value: &str) {
-    if let Ok(value) = HeaderValue::from_str(value) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         context.edit(HeaderEdit::Add(name, value));
     }
 }

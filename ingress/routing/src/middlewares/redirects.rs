@@ -116,7 +116,7 @@ fn redirect(context: &RequestContext<'_>, url: &str, is_permanent: bool) -> Flow
         (false, true) => StatusCode::PERMANENT_REDIRECT,
         (false, false) => StatusCode::TEMPORARY_REDIRECT,
     };
-    match HeaderValue::from_str(url) {
+    match HeaderValue::from_bytes(url.as_bytes()) {
         Ok(url) => Flow::Reply(Reply::new(status).with_header(LOCATION, url)),
         Err(_) => Flow::Reply(Reply::new(StatusCode::BAD_REQUEST)),
     }

@@ -90,7 +90,7 @@ pub fn signing_cost(key: &CertifiedKey) -> u8 {
 }
 
 fn sign(certificate: CertificateParams) -> Result<Arc<CertifiedKey>, Error> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = certificate.self_signed(&key)?;
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| Error::Unreadable)?;
     // `CertifiedKey::from_der` would reject the ACME extension as unknown.
@@ -100,6 +100,7 @@ fn sign(certificate: CertificateParams) -> Result<Arc<CertifiedKey>, Error> {
 
 /// Creates a placeholder CA certificate as PEM. It is never used to sign anything.
 pub fn placeholder_ca() -> Result<String, Error> {
-    let certificate = CertificateParams::new(Vec::new())?.self_signed(&KeyPair::generate()?)?;
+    let certificate = CertificateParams::new(Vec::new())?
+        .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     Ok(certificate.pem())
 }

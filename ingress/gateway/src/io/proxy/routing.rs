@@ -146,7 +146,7 @@ impl Gateway {
                     // Unlike 301, 308 makes the client repeat the request with the same method and body.
                     false => StatusCode::PERMANENT_REDIRECT,
                 });
-                let location = HeaderValue::from_str(&uri.to_string());
+                let location = HeaderValue::from_bytes(uri.to_string().as_bytes());
                 reply
                     .headers
                     .extend(location.map(|location| (LOCATION, location)));

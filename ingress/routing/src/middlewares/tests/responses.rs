@@ -36,6 +36,14 @@ fn the_lines_of_a_value_are_joined() {
 }
 
 #[test]
+fn a_value_may_have_any_letter() {
+    assert_eq!(
+        crate::request::header_value("Büro").unwrap().as_bytes(),
+        "Büro".as_bytes()
+    );
+}
+
+#[test]
 fn headers_are_set_and_removed() {
     let lines = [
         "a.headers.customrequestheaders.X-Script-Name=test",
