@@ -6,7 +6,10 @@ use std::os::fd::AsRawFd;
 use std::thread::sleep;
 use std::time::Duration;
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use nix::sys::socket::{
+    AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, recvmsg,
+    setsockopt, socket, sockopt,
+};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, OUTER_HEADERS, node_address};
@@ -15,6 +18,8 @@ use crate::packets::{Frame, UDP, icmp_error};
 use crate::workloads::*;
 
 const PORT: u16 = 5353;
+/// Some kernels record no smaller path MTU, whatever a router reports.
+const KERNEL_FLOOR: i32 = 1280;
 
 /// Three nodes. The first has one task, which serves the published port, and the second has two. Containers
 /// have the MTU of Ethernet.
@@ -72,6 +77,22 @@ fn wait_for_path_mtu(socket: &UdpSocket, before: i32) -> i32 {
     path_mtu(socket)
 }
 
+/// Waits briefly for an ICMP error in the socket's error queue, and returns the MTU that it names.
+fn reported_mtu(socket: &UdpSocket) -> i32 {
+    let mut space = nix::cmsg_space!(libc::sock_extended_err, libc::sockaddr_in);
+    for _ in 0..50 {
+        let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
+        if let Ok(message) = recvmsg::<SockaddrIn>(socket.as_raw_fd(), &mut [], Some(&mut space), flags)
+            && let Some(ControlMessageOwned::Ipv4RecvErr(error, _)) =
+                message.cmsgs().expect("complete").next()
+        {
+            return error.ee_info as i32;
+        }
+        sleep(Duration::from_millis(10));
+    }
+    panic!("no ICMP error has arrived");
+}
+
 /// Returns the path MTU that a sender learns if it sends 1500 bytes, its own interface's MTU.
 fn discovered_mtu(space: &NetNs, to: Ipv4Addr, port: u16) -> i32 {
     discovered_mtu_from(space, to, port, 1500)
@@ -82,12 +103,16 @@ fn discovered_mtu_from(space: &NetNs, to: Ipv4Addr, port: u16, own: i32) -> i32 
     space.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
         set_dont_fragment(&socket);
+        setsockopt(&socket, sockopt::Ipv4RecvErr, &true).expect("queue errors");
         socket.connect((to, port)).expect("connect");
         assert_eq!(path_mtu(&socket), own);
         socket
             .send(&vec![0; own as usize - 28])
             .expect("the network refuses it, not the socket");
-        wait_for_path_mtu(&socket, own)
+        match wait_for_path_mtu(&socket, own) {
+            KERNEL_FLOOR if own != KERNEL_FLOOR => reported_mtu(&socket),
+            learned => learned,
+        }
     })
 }
 
