@@ -2,8 +2,6 @@
 //! challenges at a gateway. The manager is real, too. `fixture.rs` simulates the swarm's only node, including
 //! the agent and the gateway.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests, too")]
-
 mod challenge_server;
 mod cloudflare;
 mod dns_challenge;

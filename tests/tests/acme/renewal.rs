@@ -53,7 +53,9 @@ async fn renewal_follows_the_server_window() {
     ];
     std::thread::spawn(move || serve(&listener, &Arc::new(config), &pages));
 
-    let account = KeyPair::generate().unwrap().serialize_der();
+    let account = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .unwrap()
+        .serialize_der();
     let account = json!({"id": at, "key_pkcs8": URL_SAFE_NO_PAD.encode(account), "directory": server.url});
     let acme = Acme::open(&server, account.to_string().as_bytes(), Clock::default())
         .await

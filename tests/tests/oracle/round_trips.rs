@@ -96,7 +96,7 @@ fn get(side: &Side, path: &str) -> Result<Value> {
 
 /// Returns the status, or the response if it is an error.
 fn post(side: &Side, path: &str, body: &Value) -> Result<Value> {
-    let body = Some(body.to_string()).filter(|_| !body.is_null());
+    let body = (!body.is_null()).then(|| body.to_string());
     let reply = side.request("POST", path, body.as_deref())?;
     Ok(match reply.status {
         status @ ..300 => json!(status),

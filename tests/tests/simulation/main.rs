@@ -5,7 +5,6 @@
 //! `services`, `operator`), `checks`, `health`, `lasting_faults` and `partial_faults`. Below them are the
 //! simulated parts: `host`, `engine`, `network` and `kernel`. `runner` gives each seed its own
 //! process.
-#![expect(clippy::unwrap_used, reason = "the whole program is a test")]
 
 mod checks;
 mod counter;

@@ -81,8 +81,7 @@ fn clients_with_address_in_task_subnet_get_replies() {
 #[test]
 fn the_nodes_own_sockets_reach_published_ports() {
     let lab = mesh();
-    for at in 0..3 {
-        let node = &lab.nodes[at];
+    for node in &lab.nodes[..3] {
         for _ in 0..8 {
             let output = fetch(&node.space, MESH, 8080).expect("published");
             assert!(output.ends_with(&format!(" {}", node.address)), "{output}");
@@ -153,8 +152,8 @@ fn dead_node_is_skipped_and_flows_survive_agent_restart() {
         .run(|| TcpStream::connect("192.0.2.3:9090"))
         .expect("connect");
     let (mut served, _) = listener.accept().expect("accept");
-    for at in 0..3 {
-        lab.nodes[at].liveness().mark(2, false).expect("mark");
+    for node in &mut lab.nodes[..3] {
+        node.liveness().mark(2, false).expect("mark");
     }
     for _ in 0..16 {
         let output = fetch(&lab.client, node_address(3), 8080).expect("published");

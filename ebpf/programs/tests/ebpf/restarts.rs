@@ -262,7 +262,12 @@ fn unverifiable_object() -> &'static [u8] {
     let exit = [0x95, 0, 0, 0, 0, 0, 0, 0];
     let mut object = Build::EMBEDDED.object.to_vec();
     for section in code(&object) {
-        for instruction in object[section].chunks_exact_mut(8).filter(|bytes| *bytes == exit) {
+        for instruction in object[section]
+            .as_chunks_mut::<8>()
+            .0
+            .iter_mut()
+            .filter(|bytes| **bytes == exit)
+        {
             // r0 = *(u64 *)(r9 + 0), and r9 was never written.
             instruction.copy_from_slice(&[0x79, 0x90, 0, 0, 0, 0, 0, 0]);
         }
