@@ -125,14 +125,14 @@ pub fn has_compose() -> bool {
         .all(|(directory, _)| plugin(directory).exists())
 }
 
-/// Debian's Node.js is too old, so a machine without a current one gets that of conda-forge.
+/// Installs Node.js from conda-forge, unless the machine has a current one. Debian's package is too old.
 pub fn install_node() -> Result<()> {
     if has_node() {
         return Ok(());
     }
     ensure!(
         in_path("micromamba"),
-        "install Node.js {NODE_VERSION} or later with npm, or micromamba"
+        "the tests need Node.js {NODE_VERSION} or later, and npm. Install them, or install micromamba"
     );
     conda_forge("node", &format!("nodejs={NODE_VERSION}"))?;
     let tools = programs::tools_dir().join("bin");

@@ -18,7 +18,7 @@ use crate::packets::{Frame, UDP, icmp_error};
 use crate::workloads::*;
 
 const PORT: u16 = 5353;
-/// Some kernels record no smaller path MTU, whatever a router reports.
+/// Some kernels raise a smaller path MTU to this value.
 const KERNEL_FLOOR: i32 = 1280;
 
 /// Three nodes. The first has one task, which serves the published port, and the second has two. Containers
