@@ -1,5 +1,5 @@
 //! Percent-encodes those characters in the first line of an HTTP/1 request that the HTTP libraries refuse, and
-//! that Go's server accepts.
+//! that Go's server accepts. The libraries also cut a target at `#`, which Go keeps.
 
 /// How far the first line of an HTTP/1 request has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,7 +70,8 @@ impl RequestLine {
     fn needs_encoding(self, byte: u8) -> bool {
         matches!(
             (self, byte),
-            (RequestLine::Path, b'<' | b'>' | b'`') | (RequestLine::Query, b'<' | b'>' | b'"' | 0x80..)
+            (RequestLine::Path, b'#' | b'<' | b'>' | b'`')
+                | (RequestLine::Query, b'#' | b'<' | b'>' | b'"' | 0x80..)
         )
     }
 }
