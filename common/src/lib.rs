@@ -1,7 +1,7 @@
 //! Helpers that several crates share. This crate knows nothing about swarms.
 //!
 //! - Files: [`disk`] and [`checksummed_file`] write files that survive a power failure. [`FileError`] names
-//!   the file in an error. [`text_file`] reads the files that people save.
+//!   the file in an error. [`text_file`] reads the files that people save, and [`pem_text`] repairs joined certificates.
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
 //! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
 //! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
@@ -23,6 +23,7 @@ pub mod hook;
 pub mod http;
 pub mod json_lines;
 pub mod limiter;
+pub mod pem_text;
 mod remove_tree;
 pub mod request_line;
 pub mod socket_table;

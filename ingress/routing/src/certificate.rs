@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use skep_common::crypto_provider;
+use skep_common::pem_text::separate_blocks;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 /// The host names of a certificate.
@@ -114,13 +115,6 @@ pub fn bundle(chain: &str, key: &str) -> Result<(String, Certificate), Certifica
         other => CertificateError::UnsupportedKey(other.to_string()),
     })?;
     Ok((text, certificate))
-}
-
-/// Starts each PEM block on a line of its own, and removes indentation. The parser skips all other blocks,
-/// such as the second one in the output of `cat` if the first file has no final newline.
-fn separate_blocks(text: &str) -> String {
-    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
-    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 /// Returns the certificates in their order, without repetitions. Fails if one of them would be skipped.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use skep_client::output::Format;
 use skep_client::prompt::prompt_hidden;
+use skep_common::pem_text::separate_blocks;
 use skep_common::text_file;
 use skep_host::{say, say_error, terminal};
 use skep_volume::api::requests::{
@@ -210,15 +211,16 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
         roots: options
             .ca_file
             .as_deref()
-            .map(read)
+            .map(read_roots)
             .transpose()?
             .unwrap_or_default(),
         region,
     })
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
-    text_file::read(file).with_context(|| format!("read {}", file.display()))
+fn read_roots(file: &Path) -> anyhow::Result<String> {
+    let text = text_file::read(file).with_context(|| format!("read {}", file.display()))?;
+    Ok(separate_blocks(&text))
 }
 
 fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
@@ -308,8 +310,13 @@ mod tests {
             .unwrap()
             .cert
             .pem();
-        for file in skep_saved_files::saved_files(&root, Some("#")).unwrap() {
-            let roots = read(&file).unwrap();
+        // The first root lacks its final newline.
+        for file in skep_saved_files::saved_files(&format!("{}{root}", root.trim_end()), Some("#")).unwrap() {
+            let roots = read_roots(&file).unwrap();
+            let starts = roots
+                .lines()
+                .filter(|line| *line == "-----BEGIN CERTIFICATE-----");
+            assert_eq!(starts.count(), 2, "{file:?}");
             let client = skep_http_client::client("https://s3.test", Some(roots.as_bytes()));
             assert!(client.is_ok_and(|builder| builder.build().is_ok()), "{file:?}");
         }
