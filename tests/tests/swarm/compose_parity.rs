@@ -69,6 +69,13 @@ fn compare(project: &Project, compose: &Side, skep: &Side) -> Result<()> {
         }
         known.extend(found);
     }
+    let [newest, oldest] = ["compose", "compose-oldest"].map(|plugins| skep.plan(project, plugins));
+    let (newest, oldest) = (newest?, oldest?);
+    if newest != oldest {
+        report.push(format!(
+            "the newest Compose plans:\n{newest}\nthe oldest plans:\n{oldest}"
+        ));
+    }
     ensure!(report.is_empty(), "{}", report.join("\n"));
     Ok(())
 }

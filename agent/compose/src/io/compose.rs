@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow, ensure};
 use serde_json::{Map, Value};
 use skep_client::endpoint::Endpoint;
+use skep_docker::core::engine_version::{Release, parse};
 
 use crate::core::project::unescape;
 use crate::options::Options;
@@ -14,6 +15,8 @@ use crate::options::Options;
 const MISSING_PLUGIN: &str = "this command needs the docker CLI with Compose 2.26 or later, \
     but 'docker compose version' fails. \
     Install the package docker-compose-plugin from Docker, or docker-compose from Debian 13 or later";
+/// The release in Debian 13. What `docker compose config` prints differs between releases, and no older one is tested.
+const OLDEST: Release = (2, 26, 0);
 
 const NO_ENVIRONMENT: &str = "the variable is not exported, and only Compose 2.27.2 and later \
     can pass it on from an env file. Export it, or upgrade Compose";
@@ -43,12 +46,11 @@ impl Compose {
 
     /// Returns the resolved project. Compose prints its own warnings and errors.
     pub fn config(&self) -> anyhow::Result<Value> {
-        let mut version = Command::new("docker");
-        let version = version.args(["compose", "version"]).output();
-        ensure!(
-            version.is_ok_and(|output| output.status.success()),
-            MISSING_PLUGIN
-        );
+        let version = Command::new("docker")
+            .args(["compose", "version", "--short"])
+            .output();
+        let version = version.ok().filter(|output| output.status.success());
+        check_version(&String::from_utf8_lossy(&version.context(MISSING_PLUGIN)?.stdout))?;
         let output = self.output(&["config", "--format", "json"], Stdio::inherit())?;
         let mut config = unescape(&output).context("read the output of 'docker compose config'")?;
         let binds = bind_options(&mut config).filter(|bind| !bind.contains_key(CREATE_HOST_PATH));
@@ -117,6 +119,16 @@ impl Compose {
     }
 }
 
+/// Accepts a build that reports no version, such as those of conda-forge.
+fn check_version(output: &str) -> anyhow::Result<()> {
+    let version = output.trim().trim_start_matches('v');
+    ensure!(
+        parse(version).is_none_or(|release| release >= OLDEST),
+        "Compose {version} is too old: install 2.26 or later, or use 'docker stack deploy'"
+    );
+    Ok(())
+}
+
 /// Returns the `bind` objects of all mounts in the output of `docker compose config`.
 fn bind_options(config: &mut Value) -> impl Iterator<Item = &mut Map<String, Value>> {
     let services = config.get_mut("services").and_then(Value::as_object_mut);
@@ -149,4 +161,26 @@ fn read_output(command: &mut Command, arguments: &[&str]) -> anyhow::Result<Stri
         arguments.join(" ")
     );
     String::from_utf8(output.stdout).context("read the output of docker compose")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_release_before_the_oldest_is_refused() {
+        for version in [
+            "2.26.1-4\n",
+            "v2.29.7-desktop.1",
+            "2.37.1+ds1-0ubuntu2~24.04.1",
+            "5.0.0",
+            "dev\n",
+            "",
+        ] {
+            assert!(check_version(version).is_ok(), "{version}");
+        }
+        for version in ["2.24.6+ds1-0ubuntu2\n", "v2.3.3"] {
+            assert!(check_version(version).is_err(), "{version}");
+        }
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -88,10 +89,14 @@ impl<'a> Side<'a> {
         write(self.cluster.node(1), &path, project.file).map(drop)
     }
 
-    fn deploy(&self, project: &Project, version: u32) -> Result<()> {
+    /// Returns what a deployment with the Compose plugin in `target/PLUGINS` would change.
+    pub fn plan(&self, project: &Project, plugins: &str) -> Result<String> {
+        let plan = command::run(self.command(project, plugins)?.arg("--dry-run"), TIMEOUT)?;
+        plan.ok().context(plugins.to_string())
+    }
+
+    fn command(&self, project: &Project, plugins: &str) -> Result<Command> {
         let node = self.cluster.node(1);
-        let path = format!("{}/compose.yaml", project.name);
-        write(node, &path, &defaults(project, version))?;
         let directory = format!("{ROOT}/{}", project.name);
         let mut deploy = node.space()?.command("env");
         deploy
@@ -100,7 +105,7 @@ impl<'a> Side<'a> {
             .env("PATH", format!("{ROOT}/bin:{}", std::env::var("PATH")?))
             .env("HOME", &directory)
             .env("PWD", &directory)
-            .env("DOCKER_CONFIG", target_dir().join("compose"))
+            .env("DOCKER_CONFIG", target_dir().join(plugins))
             .env("REMOTE_HOST", "unix:///run/skep/docker.sock");
         match self.tool {
             Tool::Compose => deploy.args(["docker", "compose", "up", "--detach"]),
@@ -109,7 +114,13 @@ impl<'a> Side<'a> {
                 .args(project.is_remote.then_some("--host=ssh://node1"))
                 .args(["stack", "deploy", "--resolve-image", "never", "--timeout", "2m"]),
         };
-        let output = command::run(&mut deploy, TIMEOUT)?;
+        Ok(deploy)
+    }
+
+    fn deploy(&self, project: &Project, version: u32) -> Result<()> {
+        let path = format!("{}/compose.yaml", project.name);
+        write(self.cluster.node(1), &path, &defaults(project, version))?;
+        let output = command::run(&mut self.command(project, "compose")?, TIMEOUT)?;
         let log = self
             .cluster
             .logs()
