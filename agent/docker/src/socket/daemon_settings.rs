@@ -7,7 +7,7 @@ use anyhow::Context;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 
 #[derive(Default)]
 pub struct Settings(Vec<(String, Box<RawValue>)>);
@@ -30,7 +30,8 @@ impl Settings {
 
     /// Replaces the key's last value, or adds the key.
     pub fn set(&mut self, key: &str, value: &Value) -> anyhow::Result<()> {
-        let value = to_raw_value(value)?;
+        // An array gets a line for each element, as in Docker's examples.
+        let value = RawValue::from_string(format!("{value:#}").replace('\n', "\n  "))?;
         match self.0.iter_mut().rfind(|(name, _)| name == key) {
             Some((_, last)) => *last = value,
             None => self.0.push((key.to_string(), value)),
@@ -81,6 +82,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_array_that_is_set_back_has_its_usual_layout() {
+        let text = "{\n  \"hosts\": [\n    \"fd://\",\n    \"a\\nb\"\n  ]\n}\n";
+        let mut settings = Settings::parse(text).unwrap();
+        settings.set("hosts", &json!(["fd://", "a\nb"])).unwrap();
+        assert_eq!(settings.render(), text);
+    }
 
     #[test]
     fn a_change_keeps_repeated_keys_and_the_text_of_values() {
