@@ -138,7 +138,7 @@ impl Engine {
     }
 }
 
-fn programs_dir() -> PathBuf {
+pub(crate) fn programs_dir() -> PathBuf {
     target_dir().join("engine/bin")
 }
 

@@ -24,7 +24,7 @@ use crate::namespaces::Namespaces;
 use crate::runs::{Process, Run};
 use crate::sniffer::Sniffer;
 use crate::swarm::Docker;
-use crate::{images, network, testbox, wait};
+use crate::{engine, images, network, testbox, wait};
 
 const BOOT: &str = include_str!("machines/boot.sh");
 /// The timeout for systemd to start all units. Other machines boot at the same time.
@@ -280,6 +280,19 @@ impl Machine {
             .env("HOME", "/root")
             .env("DEBIAN_FRONTEND", "noninteractive");
         Ok(command)
+    }
+
+    /// Replaces dockerd with that of [`Engine::Newest`](crate::engine::Engine::Newest), and restarts Docker. The
+    /// machine keeps its containerd and its image store. The previous programs stay beside the new ones, as `*.old`.
+    pub fn upgrade_docker(&self) -> Result<()> {
+        for name in ["dockerd", "docker-proxy"] {
+            self.put(&engine::programs_dir().join(name), "/root/program")?;
+            self.sh(&format!(
+                "path=$(command -v {name}); mv $path $path.old; install /root/program $path"
+            ))?;
+        }
+        self.sh("systemctl reset-failed docker; systemctl restart docker")
+            .map(drop)
     }
 
     /// Copies a file into the machine.

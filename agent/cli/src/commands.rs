@@ -95,6 +95,9 @@ pub enum Command {
         #[command(flatten)]
         log: LogOptions,
     },
+    /// Prepare a start of Docker; started by systemd
+    #[command(hide = true)]
+    BeforeDocker(options::Options),
     /// End all containers when Docker is stopped; started by systemd
     #[command(hide = true)]
     Shutdown(options::Options),

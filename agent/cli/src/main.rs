@@ -56,6 +56,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             logging::init(&log)?;
             runtime.block_on(socket_relay::run(socket, docker_socket::ENGINE_SOCKET.into()))
         }
+        Command::BeforeDocker(agent) => runtime.block_on(skep_node::docker_start::run(&agent)),
         Command::Shutdown(agent) => runtime.block_on(skep_node::docker_stop::run(&agent)),
         Command::Uninstall { keep: true, agent } => daemon::save_for_purge(&agent),
         Command::Uninstall { keep: false, agent } => {

@@ -6,6 +6,7 @@ pub mod container;
 pub(crate) mod databases;
 pub mod driver_protocol;
 pub mod engine_version;
+pub mod running_container;
 pub mod secret_files;
 pub(crate) mod shell_script;
 pub mod slot_paths;

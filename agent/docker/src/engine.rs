@@ -37,6 +37,7 @@ pub mod masquerade;
 pub mod nested_volumes;
 pub mod networks;
 mod process_files;
+mod running_containers;
 pub mod shared_pulls;
 pub mod volumes;
 

@@ -102,6 +102,7 @@ async fn run_checks(options: &Options) -> anyhow::Result<(Vec<Finding>, Vec<Find
     match &info {
         Ok(info) => {
             found.extend(engine::check(info, options.pre));
+            found.extend(engine::check_old_live_restore(info));
             let listening = io::engine::listen_config().await?;
             found.extend(engine::check_socket(&listening, member.is_none()));
         }

@@ -32,6 +32,14 @@ pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
     }
 }
 
+/// Like [`engine_socket`], but also right in the middle of `skep docker-socket on`, before the socket has moved.
+pub fn current_engine_socket(configured: Option<&Path>) -> PathBuf {
+    match engine_socket(configured) {
+        path if path == Path::new(ENGINE_SOCKET) && !path.exists() => DEFAULT_SOCKET.into(),
+        path => path,
+    }
+}
+
 /// Returns the socket paths for containers that mount Docker's socket. Prefers the socket of `skep relay`
 /// over the agent's, because only the relay's socket survives agent restarts.
 pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {

@@ -36,7 +36,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::daemon::{Daemon, report_findings, resume, watch_address};
+use crate::daemon::{Daemon, check_survivors, report_findings, resume, watch_address};
 use crate::io::kept_unlock_key;
 use crate::socket_relay::relay_socket;
 use crate::state::AgentContext;
@@ -237,6 +237,7 @@ async fn run_daemon(daemon: Arc<Daemon>, unlock_key: Option<UnlockKey>) -> ! {
     resume(&daemon, unlock_key).await;
     tokio::spawn(watch_address(daemon.clone()));
     tokio::spawn(report_findings(daemon.clone()));
+    tokio::spawn(check_survivors(daemon.clone()));
     // Wait for the network only if Docker is running. Otherwise systemd starts Docker after this agent's
     // READY, and Docker needs only the network driver's socket to start.
     if is_docker_running().await {

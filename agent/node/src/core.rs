@@ -13,5 +13,6 @@ pub mod role;
 pub mod self_report;
 pub mod spare_assignments;
 pub mod stale_files;
+pub mod survivors;
 pub mod task_error;
 pub mod task_reports;

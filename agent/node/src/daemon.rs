@@ -9,6 +9,7 @@ use std::time::Duration;
 use skep_api::ApiError;
 use skep_manager::Manager;
 use skep_model::NodeId;
+use skep_model::api::finding::Finding;
 use skep_model::desired_state::DesiredState;
 use skep_network::Network;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
@@ -35,6 +36,7 @@ mod node_problems;
 mod resume_after_restart;
 mod status_endpoints;
 mod stored_addresses;
+mod survivor_check;
 mod swarm_reconnect;
 mod swarm_restore;
 mod uninstall;
@@ -43,6 +45,7 @@ mod warnings;
 pub use address_change::watch as watch_address;
 pub use finding_reporter::run as report_findings;
 pub use resume_after_restart::resume;
+pub use survivor_check::run as check_survivors;
 pub use uninstall::{save_for_purge, uninstall};
 
 /// How long `swarm init` and `swarm join` wait for the first assignments, so that the node is Ready when they
@@ -76,6 +79,8 @@ pub struct Daemon {
     context: AgentContext,
     member: Arc<Mutex<Option<Member>>>,
     state: watch::Sender<State>,
+    /// See `daemon/survivor_check.rs`.
+    survivor_findings: watch::Sender<Vec<Finding>>,
     started_at: Instant,
 }
 
@@ -88,6 +93,7 @@ impl Daemon {
             context,
             member: Arc::default(),
             state: watch::Sender::new(State::Starting),
+            survivor_findings: watch::Sender::default(),
             started_at: Instant::now(),
         })
     }

@@ -1,7 +1,7 @@
 //! `skep shutdown`: ends all containers when Docker is stopped, by its administrator or with the host. It is the
-//! `ExecStop` of `docker.service`, and does nothing when Docker restarts.
+//! `ExecStop` of `docker.service`. A restart of Docker counts as a stop only without `live-restore`.
 //!
-//! Skep turns on `live-restore`, with which containers would keep writing while Docker's data is copied or
+//! If Skep has turned on `live-restore`, containers would keep writing while Docker's data is copied or
 //! moved. So the option is turned off for this stop, and Docker stops the containers itself. That saves their
 //! last log lines and removes their mounts. If Docker fails to do so, this command signals the processes.
 
@@ -18,10 +18,10 @@ use nix::sys::signal::Signal;
 use sd_notify::NotifyState;
 use serde::de::IgnoredAny;
 use skep_docker::engine::Engine;
-use skep_docker::socket::takeover::{self, reload};
-use skep_docker::socket::{live_restore, restart_lock};
+use skep_docker::socket::live_restore_switch::{Marker, reload};
+use skep_docker::socket::{dockerd_unit, live_restore, restart_lock};
 use skep_docker::task_files::TaskFiles;
-use skep_host::docker_socket::{engine_socket, is_taken};
+use skep_host::docker_socket::{current_engine_socket, is_taken};
 use skep_host::io::systemd;
 use skep_host::options::Options;
 use skep_host::say_error;
@@ -50,30 +50,33 @@ const HIDDEN_SETTINGS: &str = "/run/skep-daemon.hidden";
 /// # Errors
 /// systemd cannot be queried, or a container may still run.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    // A damaged certificate counts as a membership too.
-    let is_member = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
-    if !(is_member || is_taken()) || !systemd::has_job(UNIT, "stop").await? || restart_lock::is_held()? {
+    let files = task_files(options);
+    if files.is_none() && !is_taken() {
         return Ok(());
     }
-    // Otherwise the agent's next request would start Docker again. A start of Docker starts its socket too.
-    let stop_socket = [
-        "stop",
-        "--no-block",
-        "--job-mode=ignore-requirements",
-        "docker.socket",
-    ];
-    succeeded("stop Docker's socket", systemd::systemctl(&stop_socket).await);
-    let engine = Engine::new(engine_socket(options.docker_socket.as_deref()));
+    let engine = Engine::new(current_engine_socket(options.docker_socket.as_deref()));
+    if systemd::has_job(UNIT, "stop").await? && !restart_lock::is_held()? {
+        // Otherwise the agent's next request would start Docker again. A start of Docker starts its socket too.
+        let stop_socket = [
+            "stop",
+            "--no-block",
+            "--job-mode=ignore-requirements",
+            "docker.socket",
+        ];
+        succeeded("stop Docker's socket", systemd::systemctl(&stop_socket).await);
+    } else if !restart_ends_containers(&engine).await? {
+        return Ok(());
+    }
     let info = succeeded("query Docker", engine.info().await);
     let has_live_restore = info.as_ref().is_none_or(|info| info.live_restore);
     let keeps_containers =
-        has_live_restore && !takeover::owns_live_restore() && !systemd::is_stopping().await?;
+        has_live_restore && Marker::current() != Marker::On && !systemd::is_stopping().await?;
     if keeps_containers || info.as_ref().is_some_and(|info| info.swarm_active) {
         return Ok(());
     }
     let _extension = AbortOnDropHandle::new(tokio::spawn(extend_timeout()));
-    if is_member {
-        succeeded("notify the other nodes", notify_agent().await);
+    if files.is_some() {
+        notify_agent().await;
     }
     let docker_stops_containers = !has_live_restore
         || info.is_some()
@@ -81,11 +84,39 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let stop = Stop {
         data_root: match info {
             Some(info) => info.data_root,
-            None => takeover::data_root().await,
+            None => dockerd_unit::data_root().await,
         },
-        files: is_member.then(|| TaskFiles::new(&options.state_dir, &options.run_dir)),
+        files,
     };
     stop.run(docker_stops_containers).await
+}
+
+/// Handles the containers that have outlasted dockerd, as after its crash. Without `live-restore`, the next dockerd
+/// ends them at its start.
+pub(crate) async fn announce_for_survivors(options: &Options) -> anyhow::Result<()> {
+    let stop = Stop {
+        data_root: dockerd_unit::data_root().await,
+        files: task_files(options),
+    };
+    if stop.files.is_some()
+        && stop.data_root.join("containers").exists()
+        && !stop.record_running()?.is_empty()
+    {
+        notify_agent().await;
+    }
+    Ok(())
+}
+
+/// Returns `None` outside a swarm. A damaged certificate counts as a membership.
+fn task_files(options: &Options) -> Option<TaskFiles> {
+    let is_member = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
+    is_member.then(|| TaskFiles::new(&options.state_dir, &options.run_dir))
+}
+
+/// A dockerd that has exited or hangs ends no container. See [`announce_for_survivors`] for that case.
+async fn restart_ends_containers(engine: &Engine) -> anyhow::Result<bool> {
+    Ok(dockerd_unit::dockerd_pid().await?.is_some()
+        && succeeded("query Docker", engine.info().await).is_some_and(|info| !info.live_restore))
 }
 
 struct Stop {
@@ -141,19 +172,19 @@ async fn extend_timeout() {
     }
 }
 
-async fn notify_agent() -> anyhow::Result<()> {
-    timeout(
-        AGENT_TIMEOUT,
-        skep_client::post_empty::<IgnoredAny>("/skep/shutdown"),
-    )
-    .await??;
-    sleep(PROPAGATION_DELAY).await;
-    Ok(())
+async fn notify_agent() {
+    let request = async {
+        let request = skep_client::post_empty::<IgnoredAny>("/skep/shutdown");
+        timeout(AGENT_TIMEOUT, request).await?
+    };
+    if succeeded("notify the other nodes", request.await).is_some() {
+        sleep(PROPAGATION_DELAY).await;
+    }
 }
 
 async fn end_dockerd(limit: Duration) -> anyhow::Result<()> {
-    let pid = systemd::property(UNIT, "MainPID").await?.parse()?;
-    let Some(dockerd) = Process::find(UNIT, pid)? else {
+    let pid = dockerd_unit::dockerd_pid().await?.unwrap_or(0);
+    let Some(dockerd) = Process::find(UNIT, pid.into())? else {
         return Ok(());
     };
     dockerd.signal(Signal::SIGTERM)?;
@@ -169,15 +200,15 @@ async fn end_dockerd(limit: Duration) -> anyhow::Result<()> {
 
 async fn suspend_live_restore(engine: &Engine) -> anyhow::Result<()> {
     // Without containerd, Docker cannot send stop signals, and would only kill the containers.
-    let has_own_containerd = !takeover::dockerd_command().await?.contains("--containerd");
+    let has_own_containerd = !dockerd_unit::dockerd_command().await?.contains("--containerd");
     ensure!(
         has_own_containerd || systemd::is_active("containerd.service").await?,
         "containerd does not run"
     );
     // Turn `live-restore` off by mounting a modified copy over `daemon.json` while Docker reloads it. The
     // real file stays unchanged, because the option must be on again at the next start.
-    let path = takeover::settings_file().await?;
-    let settings = live_restore::render_disabled(&path)?;
+    let path = dockerd_unit::settings_file().await?;
+    let settings = live_restore::render(&path, false)?;
     let file = File::options()
         .create(true)
         .write(true)

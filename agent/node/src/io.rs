@@ -10,4 +10,5 @@ pub mod kept_unlock_key;
 pub mod local_networks;
 pub mod nat;
 pub mod running_containers;
+pub mod sandbox_files;
 pub mod seen_raft_index;

@@ -11,7 +11,7 @@
 //! | [`image_fetcher`] | fetches images that are in no registry from other nodes |
 //! | [`state`] | the channels between those tasks |
 //! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
-//! | [`docker_stop`] | ends the containers when Docker is stopped |
+//! | [`docker_start`], [`docker_stop`] | the hooks of `docker.service`; a stop of Docker ends the containers |
 //! | [`core`], [`io`] | pure decisions; the node's own files |
 //!
 //! A task that finds a problem calls [`state::SelfReporter::set_problem`], and the session reports the
@@ -33,6 +33,7 @@
 pub mod agent;
 mod core;
 pub mod daemon;
+pub mod docker_start;
 pub mod docker_stop;
 mod image_fetcher;
 mod io;

@@ -191,7 +191,7 @@ impl Reconciler {
                 Ok(events) => {
                     backoff.reset();
                     let error = self.run_connected(events).await;
-                    self.supervisor.engine_lost();
+                    self.supervisor.engine_lost(&self.observed);
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
                 }
                 Err(error) => tracing::info!(error = %chain(&error), "waiting for the Docker Engine"),

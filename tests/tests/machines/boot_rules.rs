@@ -36,6 +36,7 @@ fn run(machines: &Machines) -> Result<()> {
             Ok(())
         })
     };
+    machine.upgrade_docker()?;
     install(machine, "/root/skep.deb")?;
     machine.sh(SET_UP)?;
     expect_rules()?;

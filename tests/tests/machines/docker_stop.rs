@@ -1,4 +1,4 @@
-//! Tests that a stop of Docker ends its containers, and that nothing else does. One machine.
+//! Tests that a stop of Docker ends its containers, and that nothing else does. One machine, with the newest Engine.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::count_by_host;
@@ -37,7 +37,7 @@ pub const UPGRADE: &str = "dpkg-reconfigure containerd docker.io";
 pub const COPY_DATA_ROOT: &str = "cd /var/lib/docker; mkdir .new; cp -ax * .new
 echo DOCKER_OPTS=--data-root=/var/lib/docker/.new >/etc/default/docker";
 /// Prints the ids of the containers' main processes, without asking Docker.
-const PROCESSES: &str = r"grep -lsP '^NSpid:.*\d\t1$' /proc/[0-9]*/status | cut -d/ -f3";
+pub const PROCESSES: &str = r"grep -lsP '^NSpid:.*\d\t1$' /proc/[0-9]*/status | cut -d/ -f3";
 
 /// The container needs its own stop signal, and longer to stop than Docker's default of 10 s.
 const RUN_PLAIN: &str = "docker run --detach --name plain --restart unless-stopped --volume /root/out:/out \
@@ -46,6 +46,7 @@ const RUN_PLAIN: &str = "docker run --detach --name plain --restart unless-stopp
 
 pub fn build_fixture(machines: Machines) -> Result<Machines> {
     let machine = machines.machine(1);
+    machine.upgrade_docker()?;
     machine.sh(RUN_PLAIN)?;
     let before = machine.sh(PROCESSES)?;
     install(machine, "/root/skep.deb")?;
@@ -112,7 +113,7 @@ fn expect_stopped(machine: &Machine) -> Result<()> {
 }
 
 /// Except for `web`, the tasks exit with 0 when they are stopped.
-const DEPLOY: &str = r#"docker rm --force plain; docker swarm init
+pub const DEPLOY: &str = r#"docker rm --force plain; docker swarm init
 create() { docker service create --detach --no-resolve-image --name "$@"; }
 server='trap "exit 0" TERM; while :; do sleep 1; done'
 create web --publish 8080:80 skep-test
@@ -121,7 +122,7 @@ create once --restart-condition none busybox sh -c "$server"
 create job --mode replicated-job busybox sh -c "$server"
 create done --mode replicated-job busybox true"#;
 
-fn wait_for_tasks(machine: &Machine, services: &str) -> Result<()> {
+pub fn wait_for_tasks(machine: &Machine, services: &str) -> Result<()> {
     wait_for(
         machine,
         &format!(

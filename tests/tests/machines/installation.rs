@@ -11,14 +11,16 @@ pub const TESTS: &[Test<Machines>] = &[
     slow("installation_keeps_docker_user_first", keeps_docker_user_first),
     slow("installation_reads_options_of_a_stopped_docker", stopped_docker),
     slow("installation_refuses_a_second_default_socket", second_socket),
-    slow("installation_edits_the_file_that_dockerd_reads", other_file),
+    slow("installation_edits_the_file_that_dockerd_reads", other_file).destructive(),
     slow("installation_obeys_policy_rc_d", obeys_policy),
     slow("installation_after_a_removal_resumes_backups", resumes_backups),
     slow("installation_is_purged_with_docker", is_purged_with_docker),
 ];
 
 const PURGE: &str = "apt-get purge --yes skep";
-const ADVICE: &str = "docker commands do not reach Skep yet";
+/// Docker's unit allows only three starts in a minute.
+const RESTART: &str = "systemctl reset-failed docker; systemctl restart docker.socket docker";
+pub const ADVICE: &str = "docker commands do not reach Skep yet";
 /// Only a rule in DOCKER-USER lets the two containers reach each other.
 const TWO_NETWORKS: &str = "docker network create --subnet 10.91.0.0/24 a
 docker network create --subnet 10.91.1.0/24 b
@@ -29,8 +31,8 @@ iptables -I DOCKER-USER -s 10.91.0.0/23 -d 10.91.0.0/23 -j ACCEPT";
 fn keeps_docker_user_first(machines: &Machines) -> Result<()> {
     let machine = machines.machine(1);
     for step in [
-        TWO_NETWORKS,
-        "apt-get install --yes /root/skep.deb",
+        &format!(r#"echo '{{"live-restore": true}}' >/etc/docker/daemon.json; {RESTART}; {TWO_NETWORKS}"#),
+        "apt-get install --yes /root/skep.deb; skep docker-socket on",
         "systemctl restart docker",
         PURGE,
     ] {
@@ -41,7 +43,9 @@ fn keeps_docker_user_first(machines: &Machines) -> Result<()> {
         ensure!(jumps == "1", "{jumps} jumps after {step}");
     }
     machine.sh("docker rm --force server client; docker network rm a b; iptables -D DOCKER-USER 1")?;
-    Ok(())
+    machine
+        .sh(&format!("rm /etc/docker/daemon.json; {RESTART}"))
+        .map(drop)
 }
 
 fn stopped_docker(machines: &Machines) -> Result<()> {
@@ -77,8 +81,7 @@ fn second_socket(machines: &Machines) -> Result<()> {
         "sed -i 's|unix:///var/run/docker.sock|fd://|' '/etc/default/docker' && skep docker-socket on";
     ensure!(refusal.contains(remedy), "{refusal}");
     machine.sh(remedy)?;
-    // With live-restore, Docker's own Swarm mode would refuse this.
-    machine.sh("docker swarm init")?;
+    machine.sh("docker version | grep Skep")?;
     machine.sh(PURGE)?;
     restart_docker(machine, "")
 }
@@ -87,6 +90,7 @@ fn second_socket(machines: &Machines) -> Result<()> {
 fn other_file(machines: &Machines) -> Result<()> {
     let machine = machines.machine(1);
     let is_on = "grep '\"live-restore\": true' /root/docker.json && test ! -e /etc/docker/daemon.json";
+    machine.upgrade_docker()?;
     machine.sh("echo '{\"debug\": false}' >/root/docker.json")?;
     restart_docker(machine, "--config-file /root/docker.json")?;
     install(machine, "/root/skep.deb")?;
@@ -137,9 +141,7 @@ fn is_purged_with_docker(machines: &Machines) -> Result<()> {
 
 fn restart_docker(machine: &Machine, options: &str) -> Result<()> {
     machine.sh(&format!("echo 'DOCKER_OPTS=\"{options}\"' >/etc/default/docker"))?;
-    // Docker's unit allows only three starts in a minute.
-    machine.sh("systemctl reset-failed docker; systemctl restart docker.socket docker")?;
-    Ok(())
+    machine.sh(RESTART).map(drop)
 }
 
 fn expect_nothing_left(machine: &Machine) -> Result<()> {

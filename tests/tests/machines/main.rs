@@ -5,6 +5,7 @@
 //! (`migrate_single_host.rs`) and on three more (`migrate_multi_host.rs`). When the fourth machine is done,
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
 //! Single machines then test an interrupted upgrade (`unpacked_package.rs`), stops of Docker (`docker_stop.rs`),
+//! its restarts on old and new Engines (`live_restore.rs`),
 //! restarts of the agent (`agent_restart.rs`), and installations with unusual settings (`installation.rs`).
 //! `maintenance.rs` then compares routine maintenance with Docker Swarm. Last, three machines migrate many stacks
 //! with volumes (`migrate_volume_setups.rs`).
@@ -24,6 +25,7 @@ mod firewall;
 mod getting_started;
 mod installation;
 mod inventory;
+mod live_restore;
 mod maintenance;
 mod migrate_by_hand;
 mod migrate_multi_host;
@@ -116,7 +118,10 @@ fn run_main_suite() -> ExitCode {
                 &migrate_multi_host::tests(),
             )
         });
-        let main_suite = suite::run(build, &main_suite);
+        let main_suite = suite::all([
+            suite::run(build, &main_suite),
+            suite::run(|| boot(&[0]), live_restore::TESTS),
+        ]);
         match (beside.join(), hosts.join()) {
             (Ok(one), Ok(three)) if [one, three] == [ExitCode::SUCCESS; 2] => main_suite,
             _ => ExitCode::FAILURE,

@@ -81,10 +81,14 @@ cat >/etc/docker/daemon.json <<'END'
 END
 printf '[Service]\nExecStart=\nExecStart=/usr/sbin/dockerd\n' >/etc/systemd/system/docker.service.d/own.conf
 systemctl daemon-reload
-systemctl restart docker"#;
+systemctl reset-failed docker; systemctl restart docker"#;
 
 fn installation_leaves_dockers_own_swarm_alone(fixture: &Fixture) -> Result<()> {
+    // Later tests need live-restore on this machine.
+    fixture.machine(3).upgrade_docker()?;
     fixture.machine(3).sh(OWN_SOCKET)?;
+    // This Engine creates a table for its first container.
+    fixture.machine(3).sh("docker run --rm busybox true")?;
     *fixture.bare.lock() = Some(Inventory::capture(fixture.machine(3))?);
     let machine = fixture.machine(1);
     machine.docker_ok(&["swarm", "init"])?;

@@ -167,7 +167,7 @@ fn documented_stack_file_is_accepted(machine: &Machine) -> Result<()> {
 }
 
 fn docker_and_skep_restarts_cause_no_downtime(fixture: &Fixture) -> Result<()> {
-    let machine = fixture.machine(2);
+    let machine = fixture.machine(3);
     let container = machine.docker_ok(&[
         "run",
         "--detach",
@@ -189,7 +189,7 @@ fn docker_and_skep_restarts_cause_no_downtime(fixture: &Fixture) -> Result<()> {
     reaches_skep()?;
     under_load(fixture, || {
         machine.sh("systemctl restart docker")?;
-        fixture.machine(3).sh("systemctl restart skep")?;
+        fixture.machine(2).sh("systemctl restart skep")?;
         machine.sh("systemctl restart skep && docker node ls")?;
         Ok(())
     })?;

@@ -363,7 +363,7 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         is_installed: systemd_resolved::is_installed,
     },
     Prerequisite {
-        purpose: Purpose::Tests,
+        purpose: Purpose::NewestEngine,
         name: "the newest Docker Engine of Debian",
         reason: "most cluster tests run on it",
         source: Source::Custom("mmdebstrap, about 10 seconds", engine::install_newest),

@@ -17,6 +17,8 @@ pub enum Purpose {
     TestRunner,
     /// Run the tests that use third-party clients and servers.
     Tests,
+    /// Run nodes or machines with the newest Docker Engine.
+    NewestEngine,
     Lint,
     Benches,
     /// Make the Debian package.
@@ -47,6 +49,7 @@ impl Purpose {
         Purpose::Nodes,
         Purpose::Certificates,
         Purpose::Tests,
+        Purpose::NewestEngine,
         Purpose::AptRepository,
         Purpose::TestRunner,
         Purpose::Benches,
@@ -63,6 +66,7 @@ impl Purpose {
         Purpose::Nodes,
         Purpose::Certificates,
         Purpose::Tests,
+        Purpose::NewestEngine,
         Purpose::AptRepository,
         Purpose::Rootfs,
     ];
@@ -71,6 +75,7 @@ impl Purpose {
         Purpose::Package,
         Purpose::AptRepository,
         Purpose::Machines,
+        Purpose::NewestEngine,
         Purpose::Rootfs,
     ];
     pub const VAGRANT: &[Purpose] = &[

@@ -168,7 +168,13 @@ impl Layer {
         match self {
             Layer::Unit | Layer::Disks | Layer::Properties => &[],
             Layer::Ebpf | Layer::Basics | Layer::Simulation | Layer::Fuzz => &[Purpose::Nodes],
-            Layer::Topologies => &[Purpose::Nodes, Purpose::Tests, Purpose::Rootfs, Purpose::Benches],
+            Layer::Topologies => &[
+                Purpose::Nodes,
+                Purpose::Tests,
+                Purpose::NewestEngine,
+                Purpose::Rootfs,
+                Purpose::Benches,
+            ],
             Layer::Machines => Purpose::TEST_MACHINES,
             Layer::Smoke => &[Purpose::Nodes, Purpose::Certificates, Purpose::Benches],
             _ => Purpose::TEST,

@@ -11,7 +11,7 @@ use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_migrate_common::port_forwarding::{self, redeploy_check};
 use skep_model::StringEnum;
-use skep_model::api::finding::{Finding, Health};
+use skep_model::api::finding::{Finding, FindingId, Health};
 use skep_model::api::status::{Count, Status, SwarmStatus};
 
 use super::json;
@@ -190,7 +190,11 @@ fn summary_rows(status: &Status) -> Vec<String> {
         let nodes = Count::tally(&member.nodes, |node| node.ready);
         facts.add_row(["nodes", &if_current(nodes, "ready")]);
     }
-    if matches!(status.swarm, SwarmStatus::Inactive) {
+    let lacks_socket = status
+        .findings
+        .iter()
+        .any(|one| one.id == FindingId::DockerSocket);
+    if matches!(status.swarm, SwarmStatus::Inactive) && !lacks_socket {
         facts.add_row(["to begin", "docker swarm init, or docker swarm join"]);
     }
     let mut versions = format!("Skep {}", status.version);

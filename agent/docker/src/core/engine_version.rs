@@ -1,4 +1,4 @@
-//! Decides which releases of the Docker Engine cannot run Skep's tasks.
+//! Decides which releases of the Docker Engine cannot run Skep's tasks, and on which `live-restore` works.
 
 use std::ops::RangeInclusive;
 
@@ -9,6 +9,9 @@ const OLDEST: Release = (20, 10, 0);
 /// These releases unlock a mutex that they have not locked when a container leaves the network of a plugin,
 /// which ends dockerd (moby pull request 51558).
 const CRASHING: RangeInclusive<Release> = (29, 0, 0)..=(29, 0, 2);
+
+/// Older releases restore containers incompletely. For example, 20.10 never resumes their health checks.
+const RELIABLE_LIVE_RESTORE: Release = (26, 0, 0);
 
 /// What to do about an [`Unsupported`] Engine.
 pub const REMEDY: &str = "install a newer package of docker.io or docker-ce";
@@ -32,6 +35,12 @@ pub fn check(version: &str) -> Result<(), Unsupported> {
         Some(release) if CRASHING.contains(&release) => Err(Unsupported::Crashes(version.to_string())),
         _ => Ok(()),
     }
+}
+
+/// Whether containers work as before when they have outlasted a restart of this Engine. Like [`check`], this accepts
+/// a version in an unknown format.
+pub fn has_reliable_live_restore(version: &str) -> bool {
+    parse(version).is_none_or(|release| release >= RELIABLE_LIVE_RESTORE)
 }
 
 /// Parses a version such as `20.10.24+dfsg1`. Returns `None` unless it begins with three numbers.

@@ -39,15 +39,6 @@ impl Engine {
         Ok(list.iter().filter_map(entry).collect())
     }
 
-    /// Names of the running containers that belong to no task.
-    pub async fn running_standalone_containers(&self) -> Result<Vec<String>, EngineError> {
-        let list = self.list(false, None).await?;
-        let plain = list
-            .into_iter()
-            .filter(|container| !container_state::is_task(container));
-        Ok(plain.filter_map(|container| container_name(&container)).collect())
-    }
-
     /// Ids of the containers that run on a network.
     pub async fn containers_on_network(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
         let list = self.list(false, Some(("network", network_id))).await?;

@@ -3,7 +3,9 @@
 
 use skep_docker::core::engine_version;
 use skep_docker::engine::EngineInfo;
-use skep_docker::socket::listen_addresses::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
+use skep_docker::socket::listen_addresses::{
+    ListenConfig, TAKE_SOCKET, TCP_BYPASS_REMEDY, tcp_bypass_warning,
+};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
 
@@ -55,6 +57,34 @@ pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Findi
     found
 }
 
+/// The finding of a host outside a swarm whose plain docker commands go to the Engine.
+pub fn socket_not_taken() -> Finding {
+    Finding::warning(
+        FindingId::DockerSocket,
+        "docker commands do not reach Skep yet, and would create a swarm of Docker's own",
+        Advice::new(
+            "give Skep the socket. That restarts Docker, and before Docker 26 also its containers",
+            TAKE_SOCKET,
+        ),
+    )
+}
+
+/// Warns about `live-restore` on an Engine that is too old for it. `skep status` omits this, and reports the damage
+/// if it occurs.
+pub fn check_old_live_restore(info: &EngineInfo) -> Option<Finding> {
+    let version = &info.description.engine_version;
+    (info.live_restore && !engine_version::has_reliable_live_restore(version)).then(|| {
+        Finding::warning(
+            FindingId::DockerLiveRestore,
+            format!("live-restore is on, so a restart of Docker {version} can end the health checks of all containers"),
+            Advice::new(
+                "upgrade to Docker 26 or later. Or set \"live-restore\": false in /etc/docker/daemon.json, and reload it",
+                "systemctl reload docker",
+            ),
+        )
+    })
+}
+
 /// Checks the Engine's version and settings. `is_pre_install` is true if Skep is not installed yet.
 pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -76,7 +106,10 @@ pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
                 "skep migrate plan",
             ),
         ));
-    } else if !info.live_restore && !is_pre_install {
+    } else if !info.live_restore
+        && !is_pre_install
+        && engine_version::has_reliable_live_restore(&info.description.engine_version)
+    {
         found.push(Finding::warning(
             FindingId::DockerLiveRestore,
             "Docker's live-restore is off: a restart of Docker stops the containers of this node",
@@ -137,6 +170,33 @@ mod tests {
         assert_eq!(ids("29.0.2"), ["docker-version"]);
         for supported in ["20.10.24+dfsg1", "29.1.2", "library-import"] {
             assert!(ids(supported).is_empty(), "{supported}");
+        }
+    }
+
+    #[test]
+    fn live_restore_should_be_on_only_from_26() {
+        for (version, is_reliable) in [
+            ("20.10.24", false),
+            ("25.0.5", false),
+            ("26.1.5", true),
+            ("29.1.0", true),
+        ] {
+            for live_restore in [false, true] {
+                let info = EngineInfo {
+                    live_restore,
+                    ..info(version)
+                };
+                assert_eq!(
+                    check(&info, false).is_empty(),
+                    live_restore || !is_reliable,
+                    "{info:?}"
+                );
+                assert_eq!(
+                    check_old_live_restore(&info).is_some(),
+                    live_restore && !is_reliable,
+                    "{info:?}"
+                );
+            }
         }
     }
 

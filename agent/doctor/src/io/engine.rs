@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context;
+use skep_docker::socket::dockerd_unit;
 use skep_docker::socket::listen_addresses::ListenConfig;
-use skep_docker::socket::takeover;
 use skep_host::io::system;
 use skep_host::io::systemd::property;
 use tokio::process::Command;
@@ -57,5 +57,5 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     if !sd_notify::booted()? {
         return Ok(ListenConfig::default());
     }
-    takeover::listen_config().await
+    dockerd_unit::listen_config().await
 }

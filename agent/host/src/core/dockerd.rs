@@ -1,8 +1,8 @@
-//! The network settings of dockerd that Skep applies itself. The Engine's API does not report them, so they come
+//! The settings of dockerd that Skep applies or checks. The Engine's API does not report them, so they come
 //! from `daemon.json` and the command line (moby daemon/command/config.go). dockerd refuses an option that is in
 //! both.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -43,6 +43,20 @@ impl CommandLine {
         self.values("config-file").last().unwrap_or(DAEMON_JSON)
     }
 
+    /// Returns the value of a boolean flag: `--NAME`, or `--NAME=VALUE`.
+    pub fn switch(&self, name: &str) -> Option<bool> {
+        self.0
+            .iter()
+            .rev()
+            .find_map(|word| match word.strip_prefix("--")?.strip_prefix(name)? {
+                "" => Some(true),
+                rest => Some(!matches!(
+                    rest.strip_prefix('=')?.to_lowercase().as_str(),
+                    "false" | "f" | "0"
+                )),
+            })
+    }
+
     /// Returns the values in `--NAME=VALUE` and `--NAME VALUE`.
     fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.0.iter().enumerate().filter_map(move |(at, word)| {
@@ -54,18 +68,56 @@ impl CommandLine {
     }
 }
 
+/// Some versions of dockerd accept an empty file, and text after the object.
+fn parse_file(json: &str) -> Option<Value> {
+    let mut values = serde_json::Deserializer::from_str(json).into_iter();
+    values.next().unwrap_or(Ok(Value::Null)).ok()
+}
+
+/// The settings that a restart of dockerd does not apply while containers keep running.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StartSettings {
+    /// The address of the default bridge, with its prefix length.
+    pub bip: Option<String>,
+    pub log_driver: String,
+    pub log_options: BTreeMap<String, String>,
+}
+
+impl StartSettings {
+    /// `json` is the content of [`CommandLine::config_file`]. Returns `None` if dockerd would refuse it.
+    pub fn parse(command: &CommandLine, json: &str) -> Option<StartSettings> {
+        let file = parse_file(json)?;
+        let text = |name: &'static str| {
+            command
+                .values(name)
+                .last()
+                .or(file[name].as_str())
+                .filter(|text| !text.is_empty())
+        };
+        let stored = file["log-opts"].as_object().into_iter().flatten();
+        let stored = stored.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
+        let options = stored.chain(
+            command
+                .values("log-opt")
+                .filter_map(|option| option.split_once('=')),
+        );
+        Some(StartSettings {
+            bip: text("bip").map(str::to_string),
+            log_driver: text("log-driver").unwrap_or("json-file").to_string(),
+            log_options: options
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect(),
+        })
+    }
+}
+
 impl Settings {
     /// `json` is the content of [`CommandLine::config_file`].
     pub fn parse(command: &CommandLine, json: &str) -> Settings {
-        // Some versions of dockerd accept an empty file, and text after the object.
-        let json = serde_json::Deserializer::from_str(json);
-        let parsed = json.into_iter::<Value>().next().transpose();
-        let is_incomplete = parsed.is_err();
-        let file = parsed.ok().flatten().unwrap_or_default();
-        let is_off = |name: &'static str| {
-            let flag = command.values(name).last().map(str::to_lowercase);
-            file[name] == false || matches!(flag.as_deref(), Some("false" | "f" | "0"))
-        };
+        let parsed = parse_file(json);
+        let is_incomplete = parsed.is_none();
+        let file = parsed.unwrap_or_default();
+        let is_off = |name: &str| file[name] == false || command.switch(name) == Some(false);
         let list = |flag: &'static str, key: &str| -> Vec<String> {
             let stored = file[key].as_array().into_iter().flatten().chain([&file[flag]]);
             let values = stored.filter_map(Value::as_str).chain(command.values(flag));
@@ -134,6 +186,29 @@ mod tests {
             assert_ne!(parse(flags, ""), Settings::default(), "{flags}");
             assert_eq!(parse(flags, ""), parse("", json), "{flags}");
         }
+    }
+
+    #[test]
+    fn start_settings_count_in_both_places() {
+        let parse = |flags: &str, json| {
+            StartSettings::parse(&CommandLine(flags.split(' ').map(String::from).collect()), json)
+        };
+        for (flags, json) in [
+            ("--bip 10.9.0.1/24", r#"{"bip": "10.9.0.1/24"}"#),
+            ("--log-driver=local", r#"{"log-driver": "local"}"#),
+            (
+                "--log-opt max-size=1m --log-opt=tag=a=b",
+                r#"{"log-opts": {"max-size": "1m", "tag": "a=b"}}"#,
+            ),
+        ] {
+            assert_ne!(parse(flags, ""), parse("", ""), "{flags}");
+            assert_eq!(parse(flags, ""), parse("", json), "{flags}");
+        }
+        assert_eq!(
+            parse("", r#"{"bip": "", "log-driver": "json-file"}"#),
+            parse("", "")
+        );
+        assert_eq!(parse("", "{,"), None);
     }
 
     #[test]

@@ -1,16 +1,20 @@
 //! Finds the running dockerd, and reads its settings (`core/dockerd.rs`).
 
 use std::fs;
+use std::time::Duration;
 
+use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
 use serde_json::Value;
 use skep_common::{FileContext, FileError, default_if_not_found, text_file};
 
-use crate::core::dockerd::{CommandLine, DAEMON_JSON, Settings};
+use crate::core::dockerd::{CommandLine, DAEMON_JSON, Settings, StartSettings};
 
 const PID_FILE: &str = "/run/docker.pid";
 /// Engine 28 has `--firewall-backend` only in its environment.
 const BACKEND_VARIABLE: &str = "DOCKER_FIREWALL_BACKEND=";
+/// `USER_HZ` is 100 on all supported architectures.
+const TICK_MS: u64 = 10;
 
 /// A running dockerd.
 pub struct Process {
@@ -55,18 +59,32 @@ impl Process {
             .find_map(|entry| entry.strip_prefix(BACKEND_VARIABLE));
         arguments.extend(backend.map(|name| format!("--firewall-backend={name}")));
         let command = CommandLine(arguments);
-        // The start time is field 22 of proc_pid_stat(5). Field 2 is the name, which may contain spaces.
-        let started = words("stat")?[0]
-            .rsplit_once(") ")?
-            .1
-            .split(' ')
-            .nth(19)?
-            .parse()
-            .ok()?;
         Some(Process {
-            id: (pid, started),
+            id: (pid, start_ticks(pid)?),
             command,
         })
+    }
+
+    /// Whether another process was started before this dockerd. A change of the clock does not affect the result.
+    pub fn is_younger_than(&self, pid: u32) -> bool {
+        start_ticks(pid).is_some_and(|started| started < self.id.1)
+    }
+
+    /// The time since dockerd's start.
+    ///
+    /// # Errors
+    /// Fails if the clock cannot be read.
+    pub fn uptime(&self) -> nix::Result<Duration> {
+        let now = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?);
+        Ok(now.saturating_sub(Duration::from_millis(self.id.1 * TICK_MS)))
+    }
+
+    /// Returns `None` if dockerd's file has become invalid.
+    ///
+    /// # Errors
+    /// Fails if that file exists but cannot be read.
+    pub fn start_settings(&self) -> Result<Option<StartSettings>, FileError> {
+        Ok(StartSettings::parse(&self.command, &read_file(&self.command)?))
     }
 
     /// Reads the settings. dockerd's file may have changed since its start.
@@ -96,9 +114,19 @@ pub fn settings() -> Result<Settings, FileError> {
 }
 
 fn read(command: &CommandLine) -> Result<Settings, FileError> {
+    Ok(Settings::parse(command, &read_file(command)?))
+}
+
+fn read_file(command: &CommandLine) -> Result<String, FileError> {
     let path = command.config_file();
-    let json = default_if_not_found(text_file::read(path)).on_file("read", path)?;
-    Ok(Settings::parse(command, &json))
+    default_if_not_found(text_file::read(path)).on_file("read", path)
+}
+
+/// The start time is field 22 of proc_pid_stat(5). Field 2 is the name, which may contain any bytes.
+fn start_ticks(pid: u32) -> Option<u64> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use skep_common::{default_if_not_found, disk};
+use skep_common::disk;
 use skep_docker::engine::Engine;
-use skep_docker::socket::takeover;
+use skep_docker::socket::restart::Consent;
+use skep_docker::socket::{dockerd_unit, live_restore_switch, standalone_containers, takeover};
 use skep_host::docker_socket::engine_socket;
 use skep_host::io::systemd::systemctl;
 use skep_host::say;
@@ -21,7 +22,7 @@ pub async fn docker_swarm_dir() -> PathBuf {
         Ok(info) => info.data_root,
         Err(_) => match std::fs::read_to_string(DATA_ROOT_FILE) {
             Ok(root) => PathBuf::from(root),
-            Err(_) => takeover::data_root().await,
+            Err(_) => dockerd_unit::data_root().await,
         },
     };
     root.join("swarm")
@@ -60,32 +61,13 @@ pub fn ensure_no_saved_swarm_dir(swarm_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the path and the contents of the file in which [`stop_docker`] records the running standalone
-/// containers.
-async fn standalone_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
-    let path = docker_swarm_dir().await.with_file_name("swarm.plain-containers");
-    let names =
-        default_if_not_found(disk::read(&path)).with_context(|| format!("read {}", path.display()))?;
-    let names = String::from_utf8_lossy(&names)
-        .lines()
-        .map(String::from)
-        .collect();
-    Ok((path, names))
-}
-
 /// Stops Docker. First records the running standalone containers on disk, so that
 /// [`start_standalone_containers`] finds them even after a crash.
 pub async fn stop_docker() -> anyhow::Result<()> {
     // Docker must run to list its containers, and an earlier attempt may have stopped it.
     start_docker().await?;
     remember_data_root().await?;
-    let (path, mut names) = standalone_containers().await?;
-    names.extend(
-        Engine::new(engine_socket(None))
-            .running_standalone_containers()
-            .await?,
-    );
-    disk::replace(&path, names.join("\n").as_bytes()).with_context(|| format!("write {}", path.display()))?;
+    standalone_containers::record(&Engine::new(engine_socket(None))).await?;
     say!("stopping Docker and its containers");
     // By default, systemd would also stop the units that require Docker, and would not start them again.
     systemctl(&[
@@ -107,21 +89,15 @@ pub async fn start_docker() -> anyhow::Result<()> {
 /// with a restart policy. A container that fails to start is reported, and the migration continues.
 pub async fn start_standalone_containers() -> anyhow::Result<()> {
     start_docker().await?;
-    let engine = Engine::new(engine_socket(None));
-    let (path, names) = standalone_containers().await?;
-    for name in &names {
-        if let Err(error) = engine.start(name).await {
-            say!("the container {name} ran before, and does not start again: {error}");
-        }
-    }
-    disk::remove(&path).with_context(|| format!("remove {}", path.display()))
+    standalone_containers::start_recorded(&Engine::new(engine_socket(None))).await
 }
 
 /// Starts Docker with its old swarm. The host must have left Skep's swarm. The caller must start the
 /// standalone containers.
 pub async fn restore_swarm_dir(swarm_dir: &Path) -> anyhow::Result<()> {
-    takeover::release().await?;
-    takeover::remove_live_restore().await?;
+    takeover::release(Consent::Given).await?;
+    // The administrator's own live-restore must go too, because Docker does not start in Swarm mode with it.
+    live_restore_switch::turn_off().await?;
     ensure!(
         !Engine::new(engine_socket(None)).info().await?.live_restore,
         "Docker does not start in Swarm mode with live-restore: remove that option of dockerd, restart Docker, and repeat this command"

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use skep_client::prompt::confirm;
+use skep_docker::socket::restart::Consent;
 use skep_docker::socket::takeover;
 use skep_host::core::node_addresses::is_local_address;
 use skep_host::io::system::interfaces;
@@ -111,7 +112,7 @@ pub async fn run(
     }
     baseline.retain(&translated.backup.state)?;
     let started = async {
-        takeover::take().await?;
+        takeover::take(Consent::Given).await?;
         start_standalone_containers().await?;
         agent_info().await?;
         start_in_skep(&translated.backup, addresses).await

@@ -191,6 +191,11 @@ impl Observed {
         true
     }
 
+    /// Whether the Engine has signalled the container of a task that should keep running.
+    pub fn is_signalled(&self, task_id: &TaskId, desired: &DesiredState) -> bool {
+        self.interrupted.contains(task_id) && desired.task(task_id).is_some_and(|task| !task.should_stop())
+    }
+
     /// Whether an Engine call for this task is in flight.
     pub fn awaits_engine(&self, task_id: &TaskId) -> bool {
         self.busy.contains(task_id) || self.inspecting.contains(task_id)

@@ -64,6 +64,7 @@ fn list(daemon: &Daemon, outbound: Outbound) -> Vec<Finding> {
         State::Broken(error, _) => vec![Finding::error(FindingId::StoredState, error, RECOVERY_REMEDY)],
         State::Member(channels) => member_findings(&daemon.context, channels, outbound),
     };
+    found.extend(daemon.survivor_findings.borrow().iter().cloned());
     found.extend(controller::finding(&daemon.context.ui.borrow()));
     found.extend(damaged_files(&daemon.context).iter().map(|path| {
         let path = path.display();

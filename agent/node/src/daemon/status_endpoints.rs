@@ -17,6 +17,7 @@ use skep_doctor::core::{engine, report};
 use skep_doctor::io::engine::unit_status;
 use skep_ebpf_loader::{DropReason, TableUsage};
 use skep_failover::io::clock::monotonic;
+use skep_host::docker_socket::is_taken;
 use skep_host::error_format::chain;
 use skep_manager::state_dir::list_retained;
 use skep_model::api::Fallible;
@@ -207,6 +208,12 @@ pub async fn status(daemon: &Daemon) -> Status {
             }
         }
     };
+    if matches!(*daemon.state.borrow(), State::Inactive)
+        && !is_taken()
+        && sd_notify::booted().unwrap_or(false)
+    {
+        found.push(engine::socket_not_taken());
+    }
     let summary = health_summary::summarize(daemon, found).await.with_node_name();
     let found = report::sort_and_filter(summary.findings, &[]);
     let state = daemon.state.borrow().clone();

@@ -128,7 +128,8 @@ impl Reconciler {
     /// An exit is recorded without an inspection, because the Engine responds to inspections only after it
     /// has torn down the exited container's network. The exception is an exit that arrives while an
     /// inspection is in flight. That inspection's outdated result could overwrite the exit, so the container
-    /// is inspected again.
+    /// is inspected again. So is a container that exits with 0 after a signal. If dockerd sent that signal
+    /// because it is exiting, it responds no more, and the task does not count as complete.
     fn handle_event(&mut self, event: ContainerEvent) {
         if event.task_id.is_empty() {
             self.plain_databases.is_outdated = true;
@@ -142,6 +143,7 @@ impl Reconciler {
         let exit_code = event.exit_code.filter(|_| event.action == "die");
         if let Some(code) = exit_code
             && !self.inspections.is_in_flight(&id)
+            && !(code == 0 && self.observed.is_signalled(&event.task_id, &self.desired.borrow()))
             && self.observed.record_exit(&id, code, &self.desired.borrow())
         {
             return;

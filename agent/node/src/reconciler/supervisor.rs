@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::blocking::blocking;
+use skep_common::blocking::{blocking, in_place};
 use skep_docker::core::container::{Container, Phase};
 use skep_docker::core::engine_version::{self, Unsupported};
 use skep_host::error_format::chain;
@@ -81,10 +81,33 @@ impl Supervisor {
         self.processes.retain(|id, _| exists(id));
     }
 
-    pub fn engine_lost(&mut self) {
+    pub fn engine_lost(&mut self, observed: &Observed) {
         self.lost_at = Some(Instant::now());
+        self.record_unannounced_stop(observed);
         let reporter = &self.worker.channels.reporter;
         reporter.update(|self_report| self_report.is_engine_lost = true);
+    }
+
+    /// Without `live-restore`, a dockerd that gets SIGTERM stops all containers, and systemd runs no hook before. The
+    /// sign of that is a container that has ended after a signal, and whose exit the Engine has not confirmed.
+    fn record_unannounced_stop(&mut self, observed: &Observed) {
+        self.find_exits(observed);
+        let desired = self.worker.channels.desired.borrow().clone();
+        let signalled = Vec::from_iter(observed.containers.values().filter(|container| {
+            matches!(container.phase, Phase::Running { .. })
+                && observed.is_signalled(&container.task_id, &desired)
+        }));
+        if !signalled
+            .iter()
+            .any(|one| self.missed_exits.contains_key(&one.id))
+        {
+            return;
+        }
+        for Container { task_id, .. } in signalled {
+            if let Err(error) = in_place(|| self.worker.files.record_docker_stop(task_id)) {
+                tracing::warn!(task = %task_id, error = %chain(&error), "cannot record the stop of Docker");
+            }
+        }
     }
 
     /// Leaves the unfinished stops to the Engine. Call it before the Engine's list is applied to `observed`.

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use skep_client::json_accessors::{list, text};
 use skep_client::post_long_running;
 use skep_docker::engine::create::label;
+use skep_docker::socket::restart::Consent;
 use skep_docker::socket::takeover;
 use skep_host::core::node_addresses::is_local_address;
 use skep_host::docker_socket::is_taken;
@@ -266,8 +267,8 @@ async fn start_services(swarm_dir: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     match is_taken() {
-        true => takeover::take().await,
-        false => takeover::release().await,
+        true => takeover::take(Consent::Given).await,
+        false => takeover::release(Consent::Given).await,
     }
 }
 
@@ -280,7 +281,7 @@ async fn leave_docker(swarm_dir: &Path) -> anyhow::Result<()> {
         stop_docker().await?;
         rename(swarm_dir, &saved_swarm_dir(swarm_dir))?;
     }
-    takeover::take().await?;
+    takeover::take(Consent::Given).await?;
     start_standalone_containers().await?;
     agent_info().await.map(drop)
 }

@@ -255,6 +255,20 @@ async fn a_task_that_stops_with_docker_ends_only_with_its_process() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_exit_after_a_signal_counts_only_if_the_engine_confirms_it() {
+    for (is_engine_exiting, state) in [(true, Shutdown), (false, Complete)] {
+        let (node, mut process) = start_with("true").await;
+        sleep(SETTLE_TIME).await;
+        node.engine.script().set(ID, "running", "kill");
+        node.engine.script().is_down = is_engine_exiting;
+        process.kill();
+        node.engine.script().exits_with_zero = true;
+        node.engine.script().set(ID, "exited", "die");
+        node.reaches(ID, state, SHORT_TIMEOUT).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_task_that_stops_with_docker_loses_its_result() {
     let node = Node::start(&[("stopped", None), ("done", None)]);
     node.setup().files.record_docker_stop(&"stopped".into()).unwrap();

@@ -53,13 +53,15 @@ finding_ids! {
     }
     "Docker" {
         Docker = "docker": "The Docker Engine does not respond.",
-        DockerSocket = "docker-socket": "Skep cannot take over the socket, because of `-H unix://...` or a snap installation. `docker swarm init` would start Docker's own Swarm mode.",
+        DockerSocket = "docker-socket": "Skep has not taken Docker's socket, or cannot because of `-H unix://...` or a snap installation. `docker swarm init` would start Docker's own Swarm mode.",
         DockerTcp = "docker-tcp": "dockerd listens on TCP. Those clients bypass Skep.",
         DockerVersion = "docker-version": "The Engine is older than 20.10, or is one of 29.0.0 to 29.0.2, which crash with network plugins. A node with one of those three gets no new tasks.",
         DockerSwarm = "docker-swarm": "The Engine is in Swarm mode. [Migrate](../guides/migrate-from-swarm.md). **`docker swarm leave` on the last manager deletes all services, configs and secrets.**",
         DockerDataRoot = "docker-data-root": "Docker was restarted with a new data root, and tasks still write to their volumes in the old one. [Stop Docker](../guides/upgrade.md#stop-docker), copy these volumes again, and start it.",
         DockerSettings = "docker-settings": "`daemon.json` was already damaged when the agent first read it. Host ports stay closed until you correct the file, because [its settings](docker-settings.md) may restrict them. Or a host port [refuses IPv6 clients](../guides/ipv6.md#host-ports), because its container has no IPv6 address.",
-        DockerLiveRestore = "docker-live-restore": "A restart of Docker would stop all containers. See [Upgrade Docker](../guides/upgrade.md#upgrade-docker).",
+        DockerLiveRestore = "docker-live-restore": "`live-restore` is off on Docker 26 or later, or on before 26. See [Restart Docker](../guides/upgrade.md#restart-docker).",
+        DockerHealthChecks = "docker-health-checks": "A restart of an Engine before 26 with `live-restore` has ended the health checks of these containers. Their health no longer changes.",
+        DockerPending = "docker-pending": "A restart of Docker has not applied a new `bip` or new log settings, because [containers kept running](../guides/upgrade.md#restart-docker).",
         DockerStorage = "docker-storage": "Docker uses the storage driver `vfs`, `native` or `devicemapper`.",
         DockerMemory = "docker-memory": "The kernel cannot limit memory, so `--limit-memory` has no effect.",
     }
