@@ -75,7 +75,7 @@ impl Namespace {
 ///
 /// # Errors
 /// When the path cannot be inspected.
-fn exists(path: &Path) -> io::Result<bool> {
+pub fn exists(path: &Path) -> io::Result<bool> {
     match File::open(path) {
         Ok(file) => Ok(fstatfs(file)?.filesystem_type() == NSFS_MAGIC),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -317,7 +317,7 @@ impl DriverRecords {
             alias_index,
             revoked_ports: Vec::new(),
         });
-        let container_name = format!("{NAME_PREFIX}c{short}");
+        let container_name = container_end(&host_name);
         let to_resolver = resolver_prefix.and_then(|prefix| Ipv4Net::new(resolver, prefix).ok());
         Ok(JoinPlan {
             network_id: network.network_id.clone(),
@@ -358,6 +358,24 @@ impl DriverRecords {
     /// Whether the container with this namespace is on any of our networks.
     pub fn is_joined(&self, sandbox_key: &str) -> bool {
         self.joins().any(|joined| joined.sandbox_key == sandbox_key)
+    }
+
+    /// Returns the host ends of the veths whose container Docker has removed without a Leave call. It does that at
+    /// its start, to the containers that have outlasted a crash. Their DNS sockets keep their namespaces alive.
+    ///
+    /// Older Engines mount a namespace only after the Join, but always before they move the veth's end into it.
+    pub fn abandoned_veths(
+        &self,
+        is_on_host: impl Fn(&str) -> bool,
+        is_unmounted: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
+        let is_abandoned = |joined: &&JoinRecord| {
+            is_on_host(&joined.host_name)
+                && !is_on_host(&container_end(&joined.host_name))
+                && is_unmounted(&joined.sandbox_key)
+        };
+        let abandoned = self.joins().filter(is_abandoned);
+        abandoned.map(|joined| joined.host_name.clone()).collect()
     }
 
     /// Disconnects endpoints whose veth is gone, as after a reboot or a missing Leave call. Returns whether
@@ -462,6 +480,11 @@ fn default_gateway_v6(network: &LocalNetworkRecord, endpoint: &EndpointRecord) -
     network
         .gateway_v6
         .filter(|_| endpoint.address_v6.is_some() && !network.internal)
+}
+
+/// The name that a veth's other end has until Docker moves it into the container.
+fn container_end(host_name: &str) -> String {
+    host_name.replacen(NAME_PREFIX, &format!("{NAME_PREFIX}c"), 1)
 }
 
 /// Builds the response to Docker's Join call. All subnets of a network are on-link and share the first

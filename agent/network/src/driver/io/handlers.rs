@@ -72,7 +72,15 @@ impl Driver {
         let plane = self.wait_for_data_plane().await?;
         let assignments = plane.desired.borrow().assignments.clone();
         let mut state = self.shared.state.lock().await;
-        let created = state.records.create_endpoint(&assignments, request)?;
+        let mut created = state.records.create_endpoint(&assignments, request);
+        // Docker may just have removed the address's container, without telling the driver.
+        if matches!(created, Err(RequestError::InUse { .. })) {
+            drop(state);
+            self.prune().await?;
+            state = self.shared.state.lock().await;
+            created = state.records.create_endpoint(&assignments, request);
+        }
+        let created = created?;
         state.save()?;
         drop(state);
         Ok(json!(created))

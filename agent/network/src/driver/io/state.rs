@@ -283,7 +283,7 @@ impl Driver {
         self.shared.startup_error.send_replace(reason);
     }
 
-    /// Marks endpoints whose veth is gone as disconnected. Returns the node's interfaces.
+    /// Removes abandoned veths, and marks endpoints whose veth is gone as disconnected. Returns the node's interfaces.
     ///
     /// # Errors
     /// When interfaces cannot be listed.
@@ -291,7 +291,21 @@ impl Driver {
         // The interfaces are listed under the lock. Otherwise a concurrent Join could add a veth that is
         // missing from the list.
         let mut state = self.shared.state.lock().await;
-        let snapshot = self.shared.links.snapshot().await?;
+        let mut snapshot = self.shared.links.snapshot().await?;
+        let abandoned = state.records.abandoned_veths(
+            |name| snapshot.by_name(name).is_some(),
+            |path| matches!(namespace::exists(Path::new(path)), Ok(false)),
+        );
+        for name in &abandoned {
+            tracing::info!(
+                interface = name,
+                "Docker has removed a container without its endpoint"
+            );
+            self.shared.links.remove(name).await?;
+        }
+        if !abandoned.is_empty() {
+            snapshot = self.shared.links.snapshot().await?;
+        }
         let changed = state
             .records
             .prune(|name, index| snapshot.by_name(name).is_some_and(|link| link.index == index));

@@ -126,6 +126,28 @@ fn address_in_use_is_refused_and_released_one_is_reused() {
 }
 
 #[test]
+fn a_veth_is_abandoned_only_inside_an_unmounted_namespace() {
+    let mut records = records();
+    records
+        .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
+        .unwrap();
+    let plan = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
+    let (host, container) = (plan.host_name.as_str(), plan.container_name.as_str());
+    for (on_host, is_unmounted, is_abandoned) in [
+        (&[host][..], true, true),
+        (&[host], false, false),
+        (&[host, container], true, false),
+        (&[], true, false),
+    ] {
+        let found = records.abandoned_veths(
+            |name| on_host.contains(&name),
+            |path| path == "/s1" && is_unmounted,
+        );
+        assert_eq!(found == [host], is_abandoned, "{on_host:?} {is_unmounted}");
+    }
+}
+
+#[test]
 fn endpoints_share_container_number_and_route_to_resolver() {
     let mut records = records();
     records
