@@ -17,7 +17,9 @@ impl Settings {
         if text.trim().is_empty() {
             return Ok(Settings::default());
         }
-        serde_json::from_str(text).context("it is not a JSON object")
+        // dockerd accepts `null`.
+        let settings: Option<Settings> = serde_json::from_str(text).context("it is not a JSON object")?;
+        Ok(settings.unwrap_or_default())
     }
 
     /// Returns the key's last value. That is the one in force, unless the values are objects.
@@ -82,6 +84,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn null_has_no_settings() {
+        assert!(Settings::parse("null\n").unwrap().is_empty());
+    }
 
     #[test]
     fn an_array_that_is_set_back_has_its_usual_layout() {

@@ -17,7 +17,7 @@ fn parse(path: &Path) -> anyhow::Result<Settings> {
 
 /// Returns the option's value, if the file has one.
 pub(super) fn configured(path: &Path) -> anyhow::Result<Option<bool>> {
-    Ok(parse(path)?.get(KEY)?.map(|value| value == true))
+    Ok(parse(path)?.get(KEY)?.and_then(|value| value.as_bool()))
 }
 
 /// Returns the file's contents with the option set to `is_on`.
