@@ -82,7 +82,8 @@ fn follow(machine: &Machine, id: &str, advice: &Value) -> Result<()> {
 fn installation(machines: &Machines) -> Result<()> {
     let machine = machines.machine(1);
     machine.sh(&format!(
-        "{RUN}; docker run --detach --init --rm --name brief busybox sleep 100000"
+        "{RUN}; docker run --detach --init --rm --name brief busybox sleep 100000
+        docker pause $(docker run --detach --init --name idle busybox sleep 100000)"
     ))?;
     let before = machine.sh(PROCESSES)?;
     let output = install(machine, "/root/skep.deb")?;
@@ -98,10 +99,10 @@ fn installation(machines: &Machines) -> Result<()> {
 
     let output = machine.sh("skep docker-socket on --yes")?;
     ensure!(
-        output.contains("start again: a-sidecar, brief, plain"),
+        output.contains("start again: a-sidecar, brief, idle, plain"),
         "{output}"
     );
-    machine.sh("docker version | grep Skep")?;
+    machine.sh("docker version | grep Skep; docker ps --all --filter name=idle | grep Exited")?;
     expect_live_restore(machine, false)?;
     expect_abilities(machine)?;
     machine.sh("docker stop plain a-sidecar").map(drop)
@@ -113,6 +114,7 @@ fn restarts(machines: &Machines) -> Result<()> {
     machine.sh(DEPLOY.trim_start_matches("docker rm --force plain; "))?;
     wait_for(machine, "docker service ps done | grep Complete")?;
     wait_for_tasks(machine, "db job once web")?;
+    crash_with_overlay_containers(machine)?;
     for script in [
         RESTART,
         "systemctl kill --kill-who=main --signal=KILL docker",
@@ -132,6 +134,26 @@ fn restarts(machines: &Machines) -> Result<()> {
         expect_no_results(machine).context(script)?;
     }
     Ok(())
+}
+
+/// Docker ends such containers at its next start, and does not call the network driver for that.
+fn crash_with_overlay_containers(machine: &Machine) -> Result<()> {
+    machine.sh("docker network create --driver overlay --attachable overlay
+        for n in 1 2 3; do docker run --detach --init --name ov$n --restart always --network overlay -p 909$n:80 skep-test; done")?;
+    for _ in 0..2 {
+        machine.sh("systemctl reset-failed docker; systemctl kill --kill-who=main --signal=KILL docker")?;
+        wait_for(
+            machine,
+            "docker run --rm --network overlay busybox sh -ec 'for n in 1 2 3; do wget -qO- http://ov$n/; done'",
+        )?;
+        wait_for_tasks(machine, "db job ov1 ov2 ov3 web")?;
+    }
+    machine.sh("docker rm --force ov1 ov2 ov3")?;
+    // Only `web` has an endpoint.
+    wait_for(
+        machine,
+        r"test $(ip -o link | grep -c ' skep[0-9a-f]\{10\}@') = 1",
+    )
 }
 
 fn upgrade(machines: &Machines) -> Result<()> {

@@ -13,6 +13,7 @@ pub struct RunningContainer {
     pub pid: u32,
     /// Whether the container runs with `--rm`.
     pub is_removed_on_stop: bool,
+    pub is_paused: bool,
     pub health_check: Option<HealthCheck>,
     pub log_driver: String,
     pub log_options: BTreeMap<String, String>,

@@ -45,8 +45,9 @@ fn parse(response: ContainerInspectResponse, now: Timestamp) -> Option<RunningCo
         Some(Ok(nanos @ 1..)) => Duration::from_nanos(nanos),
         _ => HEALTH_DEFAULT,
     };
+    let is_paused = state.paused == Some(true);
     // The Engine does not probe a paused container.
-    let health = state.health.filter(|_| state.paused != Some(true));
+    let health = state.health.filter(|_| !is_paused);
     let health_check = health.map(|health| {
         let last = health.log.and_then(|mut log| log.pop()?.end);
         let last = last.and_then(|text| text.parse::<Timestamp>().ok());
@@ -62,6 +63,7 @@ fn parse(response: ContainerInspectResponse, now: Timestamp) -> Option<RunningCo
         task_id: task_id.filter(|id| !id.is_empty()).map(TaskId::from),
         pid: state.pid?.try_into().ok()?,
         is_removed_on_stop: host.auto_remove == Some(true),
+        is_paused,
         health_check,
         log_driver: log.typ.unwrap_or_default(),
         log_options: log.config.into_iter().flatten().collect(),

@@ -20,12 +20,12 @@ const DOCKER_UNITS: [&str; 2] = ["docker.service", "docker.socket"];
 const TASKS_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a restart may do to the running containers.
+/// The caller's consent to the effects of a restart on the running containers.
 #[derive(Clone, Copy)]
 pub enum Consent {
-    /// It must not affect them.
+    /// The restart must not affect a container.
     Withheld,
-    /// It may stop them. If Docker would then remove one, this function gets a question, and fails to refuse.
+    /// Containers may stop. If Docker would delete one, this function asks the user. An error is a refusal.
     Ask(fn(&str) -> anyhow::Result<()>),
     Given,
 }
@@ -68,7 +68,12 @@ impl Restart {
             bail!("Docker {version} must restart, which would disturb these containers: {names}");
         }
         if running.is_empty() || keeps_containers {
-            say!("Docker restarts, which stops no container");
+            match is_harmless {
+                true => say!("Docker restarts, which stops no container"),
+                false => say!(
+                    "Docker {version} restarts with live-restore, which can end health checks: see skep status"
+                ),
+            }
             return Ok(restart);
         }
         say!("Docker restarts, and these containers stop and start again: {names}");

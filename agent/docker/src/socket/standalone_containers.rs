@@ -21,15 +21,23 @@ async fn read(engine: &Engine) -> anyhow::Result<(PathBuf, BTreeSet<String>)> {
     Ok((path, names))
 }
 
-/// Adds the running standalone containers to the file.
+/// Adds the running standalone containers to the file, and names those that will not return.
 ///
 /// # Errors
 /// Fails if the Engine does not respond, or if the file cannot be written.
 pub async fn record(engine: &Engine) -> anyhow::Result<()> {
     let (path, mut names) = read(engine).await?;
-    let running = engine.running_containers().await?.into_iter();
-    let standalone = running.filter(|one| one.task_id.is_none());
-    names.extend(standalone.map(|one| one.name));
+    let running = engine.running_containers().await?;
+    for container in running.into_iter().filter(|one| one.task_id.is_none()) {
+        let name = container.name;
+        if container.is_removed_on_stop {
+            say!("Docker deletes the container {name}, because it runs with --rm");
+        } else if container.is_paused {
+            say!("the container {name} is paused, so only its restart policy can start it again");
+        } else {
+            names.insert(name);
+        }
+    }
     let text = Vec::from_iter(names).join("\n");
     disk::replace(&path, text.as_bytes()).with_context(|| format!("write {}", path.display()))
 }

@@ -258,7 +258,7 @@ mod tests {
                 ..TaskAssignment::default()
             };
             let mut assignments = Assignments::default();
-            assignments.tasks.insert("t1".into(), task.into());
+            assignments.tasks.insert("t1".into(), task);
             let facts = Facts {
                 settings: Some(StartSettings {
                     bip: None,
