@@ -95,7 +95,7 @@ fn pending_bridge(facts: &Facts) -> Option<Finding> {
         format!("Docker's setting bip ({bip}) is not in force: its default bridge still has {current}");
     let advice = Advice::from("Docker applies it only at a start without running containers");
     let advice = advice.or_last_resort(
-        "when this node is drained, or its containers may stop",
+        "if this node is drained, or its containers may stop",
         "all running containers of this node. Tasks are replaced, and those with a restart policy return",
         match facts.has_live_restore && !facts.owns_live_restore {
             true => "systemctl reboot",
