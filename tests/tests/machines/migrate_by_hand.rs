@@ -86,6 +86,8 @@ systemctl reset-failed docker; systemctl restart docker"#;
 fn installation_leaves_dockers_own_swarm_alone(fixture: &Fixture) -> Result<()> {
     // Later tests need live-restore on this machine.
     fixture.machine(3).upgrade_docker()?;
+    // The inventory must not have the rules and files of the previous Engine.
+    fixture.machine(3).reboot()?;
     fixture.machine(3).sh(OWN_SOCKET)?;
     // This Engine creates a table for its first container.
     fixture.machine(3).sh("docker run --rm busybox true")?;

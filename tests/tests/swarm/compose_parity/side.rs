@@ -91,7 +91,9 @@ impl<'a> Side<'a> {
 
     /// Returns what a deployment with the Compose plugin in `target/PLUGINS` would change.
     pub fn plan(&self, project: &Project, plugins: &str) -> Result<String> {
-        let plan = command::run(self.command(project, plugins)?.arg("--dry-run"), TIMEOUT)?;
+        let mut plan = self.command(project, plugins)?;
+        // Compose 2.26 drops a variable without a value, and later releases unset it in the container.
+        let plan = command::run(plan.arg("--dry-run").env("APP_UNSET", "set"), TIMEOUT)?;
         plan.ok().context(plugins.to_string())
     }
 
