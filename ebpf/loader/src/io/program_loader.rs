@@ -4,9 +4,9 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use aya::maps::{MapData, MapError, ProgramArray};
+use aya::maps::{MapData, MapError, MapInfo, ProgramArray};
 use aya::pin::PinError;
 use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfError, EbpfLoader};
@@ -128,10 +128,10 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     let bytes = for_this_kernel(source.object)?;
     let shared_maps = program_cache::begin(source.pins, source.object, &settings)?;
     let mut loader = EbpfLoader::new();
-    for (map, pin) in shared_maps {
-        loader.map_pin_path(map, pin);
-    }
     configure_maps(&mut loader, source);
+    for (map, pin) in shared_maps {
+        set_pin(&mut loader, map, pin);
+    }
     loader
         .override_global("MAX_HANDSHAKES", &max_handshakes, true)
         .override_global("ROUTE_QUOTA", &source.max_flows, true)
@@ -166,9 +166,19 @@ fn configure_maps(loader: &mut EbpfLoader<'_>, source: &Source<'_>) {
     for map in maps::ALL {
         loader.map_max_entries(map.name, max_entries(map.capacity, source.max_flows, processors));
         if map.is_pinned() {
-            loader.map_pin_path(map.name, source.pins.join(map.name));
+            set_pin(loader, map.name, source.pins.join(map.name));
         }
     }
+}
+
+/// An existing map keeps its capacity, which depends on the build and on the host. aya refuses a pinned map if it
+/// is given another one.
+fn set_pin<'a>(loader: &mut EbpfLoader<'a>, name: &'a str, pin: PathBuf) {
+    // aya creates a missing map, and reports other errors.
+    if let Ok(existing) = MapInfo::from_pin(&pin) {
+        loader.map_max_entries(name, existing.max_entries());
+    }
+    loader.map_pin_path(name, pin);
 }
 
 fn for_this_kernel(object: &[u8]) -> Result<Cow<'_, [u8]>, ObjectError> {
