@@ -70,3 +70,20 @@ fn another_layout_keeps_only_the_inherited_maps() {
         assert_eq!(is_kept, map.pinning == Pinning::Inherited, "{}", map.name);
     }
 }
+
+/// Capacities depend on the host and on the build. Here, the next agent wants twice the size.
+#[test]
+fn a_pinned_map_is_reused_with_its_own_capacity() {
+    let mut lab = Lab::with_flows(65_536);
+    let node = &mut lab.nodes[0];
+    let waiting = |node: &Node| {
+        let info = MapInfo::from_pin(node.pin(maps::WAITING_MESH)).expect("the pin");
+        (info.id(), info.max_entries())
+    };
+    let before = waiting(node);
+    drop(node.datapath.take());
+    std::fs::remove_file(node.pin(maps::FLOWS)).expect("unpin");
+    node.config.max_flows *= 2;
+    node.open();
+    assert_eq!(waiting(node), before);
+}
