@@ -15,6 +15,14 @@ pub const TESTS: &[Test<Fixture>] = &[gate(
 
 fn gateway_joins_and_leaves_networks(fixture: &Fixture) -> Result<()> {
     let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
+    // Docker would move this route to the new network, whose name sorts first.
+    let default_route = || {
+        let node = fixture.node(gateways[0].node);
+        let pid = node.docker_ok(&["inspect", "--format={{.State.Pid}}", &gateways[0].id])?;
+        let routes = format!("/proc/{pid}/net/route");
+        node.exec(&["grep", "-P", r"^\w+\t00000000\t", &routes])?.ok()
+    };
+    let route = default_route()?;
     fixture.docker(&[
         "network",
         "create",
@@ -22,7 +30,7 @@ fn gateway_joins_and_leaves_networks(fixture: &Fixture) -> Result<()> {
         "overlay",
         "--opt",
         "encrypted",
-        "secret",
+        "a-secret",
     ])?;
     let create = [
         "service",
@@ -32,7 +40,7 @@ fn gateway_joins_and_leaves_networks(fixture: &Fixture) -> Result<()> {
         "--name",
         "vault",
         "--network",
-        "secret",
+        "a-secret",
     ];
     let labels = [
         "--label",
@@ -46,10 +54,14 @@ fn gateway_joins_and_leaves_networks(fixture: &Fixture) -> Result<()> {
         swarm::containers(&fixture.cluster, "skep-gateway")? == gateways,
         "the gateways were replaced"
     );
+    ensure!(
+        default_route()? == route,
+        "the default route has moved from {route}"
+    );
     containers_reach_the_gateway_by_name(fixture)?;
     // As `docker stack rm` does it: the network goes right after the service.
     fixture.remove(&["vault"])?;
-    fixture.docker(&["network", "rm", "secret"])?;
+    fixture.docker(&["network", "rm", "a-secret"])?;
     swarm::wait_for_removal(&fixture.cluster, "vault", DEFAULT_TIMEOUT)?;
     fixture.wait_for("http://vault.example.com/", 404)?;
     Ok(())

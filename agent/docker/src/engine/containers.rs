@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bollard::models::{
-    ContainerInspectResponse, ContainerSummary, NetworkConnectRequest, NetworkDisconnectRequest,
+    ContainerInspectResponse, ContainerSummary, EndpointSettings, NetworkConnectRequest,
+    NetworkDisconnectRequest,
 };
 use bollard::query_parameters::{
     CreateContainerOptionsBuilder, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
     StopContainerOptionsBuilder,
 };
 use skep_host::error_format::chain;
-use skep_model::NetworkAttachment;
+use skep_model::{NO_GATEWAY_OPTION, NetworkAttachment};
 use tokio::time::Instant;
 
 use super::create::{self, CreateParams, label};
@@ -187,7 +188,7 @@ impl Engine {
     }
 
     /// Connects a running container to the `desired` networks, by Engine id, and disconnects it from all
-    /// others.
+    /// others. Its default route stays where it is.
     ///
     /// # Errors
     /// Returns the first error, after trying all networks.
@@ -199,8 +200,20 @@ impl Engine {
         let docker = self.client("inspect", id)?;
         let response = self.inspect(id).await?;
         let networks = response.network_settings.and_then(|settings| settings.networks);
-        let networks = networks.unwrap_or_default().into_values();
-        let present: BTreeSet<String> = networks.filter_map(|network| network.network_id).collect();
+        let networks = Vec::from_iter(networks.unwrap_or_default().into_values());
+        let present = BTreeSet::from_iter(networks.iter().filter_map(|network| network.network_id.clone()));
+        let keeps_route = networks.iter().any(|network| {
+            network
+                .gateway
+                .as_ref()
+                .is_some_and(|gateway| !gateway.is_empty())
+                && desired
+                    .iter()
+                    .any(|(id, _)| network.network_id.as_ref() == Some(id))
+        });
+        // Docker moves the default route to a new network whose name sorts first. After a restart, Engine 29 no
+        // longer knows the old route, and fails to replace it.
+        let no_gateway = || HashMap::from([(NO_GATEWAY_OPTION.to_string(), "true".to_string())]);
         let mut result = Ok(());
         for network in present
             .iter()
@@ -216,7 +229,10 @@ impl Engine {
         for (network, attachment) in desired.iter().filter(|(id, _)| !present.contains(id)) {
             let request = NetworkConnectRequest {
                 container: id.to_string(),
-                endpoint_config: Some(create::fixed_address_endpoint(attachment)),
+                endpoint_config: Some(EndpointSettings {
+                    driver_opts: keeps_route.then(no_gateway),
+                    ..create::fixed_address_endpoint(attachment)
+                }),
             };
             let joined = docker.connect_network(network, request);
             result = result.and(with_timeout("connect to a network", id, WRITE_TIMEOUT, joined).await);
