@@ -1,6 +1,7 @@
 //! Access to the host that several features share.
 
 pub(crate) mod async_fd;
+pub mod kept_sockets;
 pub(crate) mod listener_watch;
 pub mod namespace;
 pub(crate) mod netlink_socket;

@@ -28,7 +28,7 @@ use skep_manager::{Clock, Identity, UnlockKey};
 use skep_migrate_common::port_forwarding;
 use skep_model::NodeId;
 use skep_monitoring::DataRoot;
-use skep_network::dns::io::kept_sockets;
+use skep_network::io::kept_sockets;
 use skep_network::{remove_driver_socket, serve_driver};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -62,7 +62,7 @@ const REVERSE_TUNNEL_BACKLOG: usize = 16;
 /// The host is unsuitable (the error says how to fix it), or the state directory or a socket cannot be used.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     if let Err(error) = kept_sockets::inherit() {
-        tracing::warn!(error = %chain(&error), "cannot take the containers' DNS sockets from systemd");
+        tracing::warn!(error = %chain(&error), "cannot take the previous agent's sockets from systemd");
     }
     // Check the state directory's format first, because the following steps write to that directory.
     skep_manager::state_dir::check_format(&options.state_dir)?;
@@ -99,7 +99,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         data_root: DataRoot::default(),
         reverse_tunnels,
         gateway: GatewayFiles::new(&options.state_dir, &options.run_dir),
-        driver,
+        driver: driver.clone(),
         has_data_plane: true,
         fast_path: options.fast_path,
         mesh_firewall: options.mesh_firewall,
@@ -161,7 +161,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         tracing::warn!(error = %chain(&error), "remove the API socket");
     }
     let Some(data_root) = ended? else {
-        return kept_sockets::store().context("give the containers' DNS sockets to systemd");
+        driver.hand_over_ports().await;
+        return kept_sockets::store().context("give the containers' sockets to systemd");
     };
     // The task may be running on another thread, and would overwrite the status line.
     work.abort();

@@ -1,14 +1,17 @@
 //! Tests that running tasks do not notice a restart or an upgrade of the agent. One machine.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use skep_tests::suite::{Test, slow};
-use skep_tests::{Machine, Machines, swarm};
+use skep_tests::{Machine, Machines, SessionKind, swarm};
 
 use super::docker_stop::wait_for;
 use super::{DEFAULT_TIMEOUT, install};
 
 pub const TESTS: &[Test<Machines>] = &[
     slow("agent_restarts_fail_no_lookup", lookups),
+    slow("agent_restarts_end_no_proxied_connection", proxied_connections),
     slow("agent_restarts_keep_a_manager_unlocked", autolock),
     slow("agent_restarts_wait_for_valid_settings", invalid_settings),
     slow("agent_restarts_need_no_docker_package", without_docker),
@@ -25,6 +28,10 @@ const RUN_CLIENT: &str = "docker run --detach --name client --network app \
     sh -c 'while :; do wget -q -O /dev/null http://web/ && echo found; sleep 0.02; done'";
 const WITHOUT_STORE: &str = r"mkdir /run/systemd/system/skep.service.d; cd /run/systemd/system/skep.service.d
 printf '[Service]\nFileDescriptorStoreMax=0\n' >store.conf; systemctl daemon-reload";
+/// The clients of port 7070 go through the proxy of host ports.
+const PUBLISH: &str = "docker service create --quiet --name proxied --network app \
+    --publish mode=host,published=8080,target=80 skep-test
+iptables -t nat -I PREROUTING -p tcp --dport 7070 -j REDIRECT --to-ports 8080";
 
 pub fn build_fixture(machines: Machines) -> Result<Machines> {
     let machine = machines.machine(1);
@@ -64,6 +71,38 @@ fn lookups(machines: &Machines) -> Result<()> {
     ))?;
     wait_for(machine, "docker logs client 2>&1 | grep 'bad address'")?;
     machine.sh("docker rm --force client").map(drop)
+}
+
+fn proxied_connections(machines: &Machines) -> Result<()> {
+    let (machine, client) = (machines.machine(1), &machines.client);
+    machine.sh(PUBLISH)?;
+    let address = format!("{}:7070", machine.address());
+    let pause = Duration::from_millis(10);
+    let start = |kind| client.start_sessions(&address, kind, 200, 10 * DEFAULT_TIMEOUT, 20 * pause);
+    let requests = client.start_get(&format!("http://{address}/"), 100_000, pause, DEFAULT_TIMEOUT)?;
+    let sessions = [start(SessionKind::Echo)?, start(SessionKind::Idle)?];
+    for script in [RESTART, RESTART, "dpkg --install /root/skep.deb"] {
+        machine.sh(script)?;
+        swarm::wait_for_nodes(machine, 1, DEFAULT_TIMEOUT)?;
+    }
+    let replies = requests.stop()?;
+    let failed = Vec::from_iter(replies.iter().filter(|reply| !reply.ok));
+    ensure!(!replies.is_empty() && failed.is_empty(), "{failed:?}");
+    for started in sessions {
+        started.end()?;
+        let broken = Vec::from_iter(started.finish()?.into_iter().filter(|session| !session.ok));
+        ensure!(broken.is_empty(), "{broken:?}");
+    }
+
+    // The control shows that these clients pass the proxy.
+    let control = start(SessionKind::Echo)?;
+    machine.sh("systemctl reset-failed skep; systemctl stop skep; systemctl start skep")?;
+    control.end()?;
+    ensure!(
+        control.finish()?.iter().all(|session| !session.ok),
+        "a stop ended no connection"
+    );
+    wait_for(machine, "docker service rm proxied")
 }
 
 fn autolock(machines: &Machines) -> Result<()> {

@@ -53,8 +53,8 @@ const THIS_FILE: &str = "xtask/src/lint/tidy.rs";
 /// of the C library for the simulation.
 const UNSAFE_ALLOWED: &[&str] = &[
     "agent/network/src/connectivity/io/segmentation.rs",
-    "agent/network/src/dns/io/kept_sockets.rs",
     "agent/network/src/io/async_fd.rs",
+    "agent/network/src/io/kept_sockets.rs",
     "agent/volume/src/local/unmounted_disks.rs",
     "ingress/failover/src/io/thread_priority.rs",
     "tests/fuzz/src/coverage.rs",

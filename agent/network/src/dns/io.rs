@@ -3,6 +3,5 @@
 pub(crate) mod certificates;
 pub mod container_sockets;
 pub mod host_settings;
-pub mod kept_sockets;
 pub(crate) mod resolvers;
 pub(crate) mod zone_server;

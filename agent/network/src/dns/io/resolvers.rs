@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::dns::core::redirect::Redirect;
 use crate::dns::io::container_sockets::{self, SandboxError};
-use crate::dns::io::kept_sockets;
+use crate::io::kept_sockets;
 use crate::io::namespace;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -106,7 +106,8 @@ impl Resolvers {
             let resolver = self.by_container.entry(number).or_insert_with(|| {
                 let client = watch::Sender::new(local.address.into());
                 let kind = Redirect::of(local, assignments);
-                let bound = Bound::new(kept_sockets::claim(number).into());
+                let [udp, tcp] = socket_names(number).map(|name| kept_sockets::claim(&name));
+                let bound = Bound::new(udp.zip(tcp).map(Into::into).into());
                 let (shared, namespace) = (self.shared.clone(), local.namespace.clone());
                 let task = shared.run(number, namespace, bound.clone(), kind, client.subscribe());
                 Resolver {
@@ -121,8 +122,10 @@ impl Resolvers {
 
     /// Stops serving, and leaves the sockets open for the next network.
     pub fn hand_over(self) {
-        let resolvers = self.by_container.into_iter();
-        kept_sockets::keep(resolvers.filter_map(|(number, one)| Some((number, one.bound.lock().take()?))));
+        for (number, resolver) in self.by_container {
+            let sockets = resolver.bound.lock().take().into_iter().flatten();
+            kept_sockets::keep(socket_names(number).into_iter().zip(sockets));
+        }
     }
 
     /// One message for each container whose resolver has failed.
@@ -201,4 +204,9 @@ impl Shared {
             statuses.entry(number).and_modify(|current| *current = status);
         });
     }
+}
+
+/// The names under which a container's UDP and TCP socket are kept.
+fn socket_names(container: u32) -> [String; 2] {
+    ["udp", "tcp"].map(|transport| format!("{}{transport}-{container}", kept_sockets::DNS_PREFIX))
 }

@@ -193,6 +193,11 @@ impl Driver {
         state.ports.restore(state.records.host_ports(), snapshot)
     }
 
+    /// Stops the proxy of host ports, and leaves its sockets in [`crate::io::kept_sockets`].
+    pub async fn hand_over_ports(&self) {
+        self.shared.state.lock().await.ports.hand_over().await;
+    }
+
     /// Returns the host ports that the previous agent process had, and that no longer exist.
     pub(crate) async fn lost_ports(&self) -> Vec<(Ipv4Addr, PortRecord)> {
         let state = self.shared.state.lock().await;

@@ -191,9 +191,15 @@ impl HostPorts {
         address: IpAddr,
     ) -> io::Result<AbortOnDropHandle<()>> {
         let port = record.port();
-        let socket = bind(address, port)?;
+        let address = SocketAddr::new(address, port.number);
+        let bind = || bind(address, port.protocol);
         self.proxy
-            .spawn(socket, port.protocol, container, record.container_port)
+            .spawn(port.protocol, address, bind, container, record.container_port)
+    }
+
+    /// See [`Proxy::hand_over`].
+    pub async fn hand_over(&self) {
+        self.proxy.hand_over().await;
     }
 }
 
@@ -212,9 +218,8 @@ fn addresses(record: &PortRecord, snapshot: &Snapshot) -> BTreeSet<IpAddr> {
     addresses.chain([STUB_RESOLVER.into()]).collect()
 }
 
-fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
-    let address = SocketAddr::new(address, port.number);
-    let is_tcp = port.protocol == Protocol::Tcp;
+fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<Socket> {
+    let is_tcp = protocol == Protocol::Tcp;
     let kind = if is_tcp { Type::STREAM } else { Type::DGRAM };
     let socket = Socket::new(Domain::for_address(address), kind.nonblocking(), None)?;
     if address.is_ipv6() {
