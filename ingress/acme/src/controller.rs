@@ -50,6 +50,8 @@ const DNS_POLL_INTERVAL: Duration = Duration::from_secs(3);
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
 const SERVER_BACKOFF: Duration = Duration::from_secs(60);
+/// The longest delay that a server may add after it has refused an account. Let's Encrypt limits accounts per 3 hours.
+const MAX_ACCOUNT_BACKOFF: Duration = Duration::from_secs(3 * 3600);
 /// How long an order is skipped after an error. It is longer than [`SERVER_BACKOFF`], so that the order that
 /// failed is not the first to be tried when the server's backoff ends.
 const ORDER_BACKOFF: Duration = Duration::from_secs(70);
@@ -96,6 +98,8 @@ pub struct Controller {
     next_poll: BTreeMap<SecretOrConfigId, Instant>,
     /// The ids of the orders whose challenge responses had reached all nodes by the last poll.
     propagated: BTreeSet<SecretOrConfigId>,
+    /// The settings of the last pass.
+    server: Option<Server>,
     backoff_until: Instant,
 }
 
@@ -122,6 +126,7 @@ impl Controller {
             attempts: None,
             next_poll: BTreeMap::new(),
             propagated: BTreeSet::new(),
+            server: None,
             backoff_until: Instant::now(),
         }
     }
@@ -139,6 +144,10 @@ impl Controller {
             Some(Policy::Off) => None,
             Some(Policy::Blocked(_)) | None => return IDLE_INTERVAL,
         };
+        if self.server != server {
+            // The user may have corrected the cause of the backoff.
+            (self.server, self.backoff_until) = (server.clone(), Instant::now());
+        }
         self.table = routing_table(&state, self.table.as_ref());
         let dns = &inventory.dns_challenges;
         let desired = self.table.as_ref().map(|table| desired_certificates(table, dns));
@@ -486,6 +495,14 @@ impl Controller {
             if error.affects_all_orders() {
                 self.backoff_until = Instant::now() + SERVER_BACKOFF;
                 self.acme = None;
+            }
+            // No order was placed, so the names keep their attempts.
+            if matches!(error, AcmeError::AccountRefused { .. }) {
+                is_final = false;
+                let attempts = self.attempts.get_or_insert_default();
+                attempts.pop_if(|attempt| attempt.names == order.names);
+                let requested = u64::try_from(retry_at.unwrap_or(now) - now).unwrap_or(0);
+                self.backoff_until += Duration::from_secs(requested).min(MAX_ACCOUNT_BACKOFF);
             }
             if error.is_unknown_account() {
                 self.store

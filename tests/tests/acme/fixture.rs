@@ -197,6 +197,20 @@ impl Fixture {
             .await;
     }
 
+    pub async fn set_email(&self, address: &str) {
+        let gateway = self.state().services["gate"].clone();
+        let mut spec = gateway.spec.clone();
+        spec.labels
+            .insert("skep.gateway.email".to_string(), address.to_string());
+        self.propose(Change::UpdateService(UpdateService {
+            id: gateway.id.clone(),
+            version: gateway.meta.version,
+            spec,
+            ..UpdateService::default()
+        }))
+        .await;
+    }
+
     pub fn stop_server(&mut self) {
         self.acme = None;
     }

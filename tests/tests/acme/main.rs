@@ -183,6 +183,25 @@ async fn failure_is_reported_and_retried_on_the_other_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refused_account_is_corrected_at_once() {
+    let fixture = Fixture::start(40).await;
+    // Pebble refuses an address that is not ASCII.
+    fixture.set_email("öps@example.com").await;
+    fixture
+        .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
+        .await;
+    let is_refused = |row: &CertificateRow| row.error.contains("refuses the account");
+    fixture
+        .until("the account is refused", |state| {
+            fixture.rows(state).iter().any(is_refused)
+        })
+        .await;
+    fixture.set_email("ops@example.com").await;
+    fixture.certificates(1).await;
+    assert_eq!(fixture.orders(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unreachable_server_is_reported() {
     let mut fixture = Fixture::start(5).await;
     fixture.stop_server();

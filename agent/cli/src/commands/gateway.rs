@@ -90,7 +90,7 @@ pub struct OnOptions {
     /// repeated
     #[arg(long, value_name = "CONSTRAINT")]
     nodes: Vec<String>,
-    /// Order certificates, and give the server this address for its warnings
+    /// Order certificates, with this contact address in the account
     #[arg(long, value_name = "ADDRESS")]
     email: Option<String>,
     /// Where certificates are ordered: true (Let's Encrypt), staging, false, or the address of a server's

@@ -169,7 +169,7 @@ pub const LABELS: &[Label] = &[
     label("skep.gateway.acme-ca", &[Gateway], Text, &[], "none",
         "A config with the root certificate of the ACME server"),
     label("skep.gateway.email", &[Gateway], Text, &[], "none",
-        "Where the ACME server sends its warnings"),
+        "The contact address of the ACME account"),
     label("skep.gateway.wildcards", &[Gateway], Text, &[], "none",
         "The [wildcard certificates](../guides/wildcard-certificates.md) to order. Set by `skep gateway on --wildcard`"),
     label("skep.dns.address", &[Node], Addresses, &[], "the data path address",

@@ -23,10 +23,14 @@ pub enum AcmeError {
     Refused {
         /// The last segment of the problem type, such as `rateLimited` (RFC 8555, 6.7).
         kind: String,
+        status: Option<u16>,
         text: String,
         /// The earliest retry time that the server requested, in Unix seconds.
         retry_at: Option<i64>,
     },
+    /// The server refused to create an account, for example because of its mail address.
+    #[error("the ACME server refuses the account: {text}")]
+    AccountRefused { text: String, retry_at: Option<i64> },
     /// The request failed without an ACME problem document.
     #[error("{operation} at {server}")]
     Failed {
@@ -61,9 +65,11 @@ impl AcmeError {
         self.is_refusal() && !self.affects_all_orders()
     }
 
-    /// Whether the server refused the request, which ends the order.
+    /// Whether the server refused the request, which ends the order. Let's Encrypt responds with 404 while a new
+    /// order or certificate has not reached all its replicas.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, AcmeError::Refused { .. }) && !self.has_kind(&["rateLimited", "serverInternal"])
+        matches!(self, AcmeError::Refused { status, .. } if *status != Some(404))
+            && !self.has_kind(&["rateLimited", "serverInternal", "conflict"])
     }
 
     /// Whether the error may be caused by the order's field `replaces`, which names the certificate to renew.
@@ -79,13 +85,13 @@ impl AcmeError {
                 instant_acme::Error::Other(error) => error.to_string().starts_with("replaces field mismatch"),
                 _ => false,
             },
-            AcmeError::Http(_) | AcmeError::Account(_) => false,
+            AcmeError::AccountRefused { .. } | AcmeError::Http(_) | AcmeError::Account(_) => false,
         }
     }
 
     pub fn retry_at(&self) -> Option<i64> {
         match self {
-            AcmeError::Refused { retry_at, .. } => *retry_at,
+            AcmeError::Refused { retry_at, .. } | AcmeError::AccountRefused { retry_at, .. } => *retry_at,
             _ => None,
         }
     }
@@ -144,7 +150,12 @@ impl Acme {
         };
         let builder = Account::builder_with_http(Box::new(http.clone()));
         let created = builder.create(&account, server.url.clone(), None).await;
-        let (account, credentials) = created.map_err(error_mapper("create an account", server, &http))?;
+        let (account, credentials) = match created.map_err(error_mapper("create an account", server, &http)) {
+            Err(AcmeError::Refused { text, retry_at, .. }) => {
+                Err(AcmeError::AccountRefused { text, retry_at })
+            }
+            created => created,
+        }?;
         let stored = serde_json::to_string(&credentials).map_err(AcmeError::Account)?;
         Ok((Acme::new(server, account, http), stored))
     }
@@ -305,10 +316,10 @@ impl Acme {
             let kind = choice.choose(&domain, &authorization.challenges).ok();
             if let Some(mut challenge) = kind.and_then(|kind| authorization.challenge(kind)) {
                 let result = challenge.set_ready().await.map_err(&failed);
-                // Ignore the error `malformed`: a previous leader may have started the validation already.
-                // The next poll of the order shows the result.
+                // A previous leader may have started the validation already. The next poll of the order shows
+                // the result.
                 if let Err(error) = result
-                    && !error.has_kind(&["malformed"])
+                    && !error.has_kind(&["malformed", "conflict"])
                 {
                     return Err(error);
                 }
@@ -383,6 +394,7 @@ fn error_mapper(
                 .and_then(|kind| kind.rsplit(':').next())
                 .unwrap_or_default()
                 .to_string(),
+            status: problem.status,
             text: problem_text(&problem),
             retry_at: http.retry_at(),
         },
@@ -488,6 +500,24 @@ mod tests {
         let account = builder.from_credentials(credentials).await.unwrap();
         let http = Http::new(URL, server.roots.as_deref(), Clock::default()).unwrap();
         Acme::new(&server, account, http)
+    }
+
+    #[test]
+    fn transient_errors_do_not_end_an_order() {
+        for (kind, status, is_refusal) in [
+            ("malformed", 404, false),
+            ("conflict", 409, false),
+            ("malformed", 400, true),
+            ("rejectedIdentifier", 400, true),
+        ] {
+            let error = AcmeError::Refused {
+                kind: kind.to_string(),
+                status: Some(status),
+                text: String::new(),
+                retry_at: None,
+            };
+            assert_eq!(error.is_refusal(), is_refusal, "{kind} {status}");
+        }
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@ use ring::digest::{SHA256, digest};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use skep_routing::feed::{Certificate, Challenge, Feed};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -115,6 +116,14 @@ async fn serves_http_01_challenge() {
         response.into_body().collect().await.unwrap().to_bytes(),
         "token.thumbprint"
     );
+    let mut stream = tls(fixture.https(), "web.test", &[]).await.unwrap();
+    let head = "GET /.well-known/acme-challenge/token HTTP/1.1\r\nhost: web.test\r\n\r\n";
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut response = Vec::new();
+    while !response.ends_with(b"token.thumbprint") && !response.ends_with(b"}") {
+        response.push(stream.read_u8().await.unwrap());
+    }
+    assert!(response.ends_with(b"\r\n\r\ntoken.thumbprint"), "{response:?}");
     // Another token may belong to the task itself.
     let response = fetch(
         fixture.http(),

@@ -117,8 +117,8 @@ impl Gateway {
         let state = self.state.load();
         let host = request_validation::host(&head.headers);
         let request = request(head, &host, ctx);
-        if !request.is_tls
-            && let Some(token) = request.path_and_query.path().strip_prefix(ACME_CHALLENGE_PREFIX)
+        // A proxy in front may use HTTPS for the challenge, or redirect the ACME server to it.
+        if let Some(token) = request.path_and_query.path().strip_prefix(ACME_CHALLENGE_PREFIX)
             && let Some(authorization) = state.challenges.get(token)
         {
             return Err(Reply {
