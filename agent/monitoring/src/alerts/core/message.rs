@@ -8,8 +8,8 @@ use skep_model::api::finding::Severity;
 
 use super::tracker::{DueAlerts, TrackedIssue};
 
-/// Max alerts listed in `text`. The rest are only counted.
-const MAX_TEXT_ALERTS: usize = 15;
+/// The max length of the alerts in `text`, in bytes. The rest are only counted. Discord refuses over 2,000 characters.
+const MAX_TEXT_LENGTH: usize = 1900;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Message {
@@ -50,13 +50,8 @@ pub fn message(due: &DueAlerts, swarm: &str) -> Message {
     let firing_alerts = due.firing.iter().map(|entry| alert(entry, State::Firing));
     let ended = due.resolved.iter().map(|entry| alert(entry, State::Resolved));
     let alerts: Vec<Alert> = firing_alerts.chain(ended).collect();
-    let lines = alerts.iter().take(MAX_TEXT_ALERTS).map(format_line);
-    let mut text = lines.collect::<Vec<_>>().join("\n");
-    if let Some(more @ 1..) = alerts.len().checked_sub(MAX_TEXT_ALERTS) {
-        text.push_str(&format!("\nand {more} more: skep alert ls"));
-    }
     Message {
-        text: escape_mentions(&text),
+        text: format_text(&alerts),
         swarm: swarm.to_string(),
         alerts,
     }
@@ -99,14 +94,36 @@ fn alert((key, issue): &(String, TrackedIssue), state: State) -> Alert {
     }
 }
 
-fn format_line(alert: &Alert) -> String {
-    match &alert.ended {
-        Some(ended) => format!("Resolved: {} (from {} to {ended})", alert.text, alert.since),
-        None => {
-            let headline = format!("Alert: {} (since {})", alert.text, alert.since);
-            [vec![headline], alert.advice.lines("    ")].concat().join("\n")
+/// Lists as many alerts as fit. Advice is never cut, because a part of a command may be harmful.
+fn format_text(alerts: &[Alert]) -> String {
+    let mut text = String::new();
+    for (number, alert) in alerts.iter().enumerate() {
+        let (headline, advice) = match &alert.ended {
+            Some(ended) => (
+                format!("Resolved: {} (from {} to {ended})", alert.text, alert.since),
+                Vec::new(),
+            ),
+            None => (
+                format!("Alert: {} (since {})", alert.text, alert.since),
+                alert.advice.lines("    "),
+            ),
+        };
+        let headline = escape_mentions(&headline);
+        let whole = advice.iter().fold(headline.clone(), |all, line| {
+            format!("{all}\n{}", escape_mentions(line))
+        });
+        if text.len() + whole.len() <= MAX_TEXT_LENGTH {
+            text += &format!("{whole}\n");
+        } else if number == 0 {
+            text = format!(
+                "{}…\n",
+                &headline[..headline.floor_char_boundary(MAX_TEXT_LENGTH)]
+            );
+        } else {
+            return format!("{text}and {} more: skep alert ls", alerts.len() - number);
         }
     }
+    text.trim_end().to_string()
 }
 
 /// Chat services treat `<!channel>`, `@channel` and `@name` as commands to notify people, and container errors
@@ -170,7 +187,32 @@ mod tests {
     #[test]
     fn many_issues_are_batched_into_one_message() {
         let message = message(&due(100), "");
-        assert!(message.text.ends_with("and 85 more: skep alert ls"));
+        let shown = message.text.matches("fix: fix it").count();
+        assert!(
+            shown > 20
+                && message
+                    .text
+                    .ends_with(&format!("it\nand {} more: skep alert ls", 100 - shown))
+        );
         assert_eq!(message.alerts.len(), 100);
+    }
+
+    #[test]
+    fn text_fits_discord_and_cuts_no_command() {
+        for (count, length) in [(1, 10), (8, 300), (1, 1850), (3, 5000)] {
+            for letter in ["x", "@", "😀"] {
+                let mut due = due(count);
+                for (_, issue) in &mut due.firing {
+                    issue.finding.text = letter.repeat(length);
+                    issue.finding.advice = Advice::run("docker service rm web_old");
+                }
+                let text = message(&due, "").text;
+                assert!(
+                    text.starts_with("Alert: ") && text.encode_utf16().count() <= 2000,
+                    "{text}"
+                );
+                assert_eq!(text.matches("run:").count(), text.matches("web_old").count());
+            }
+        }
     }
 }
