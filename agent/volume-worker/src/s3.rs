@@ -1,11 +1,12 @@
 //! Stores a repository's files in an S3 bucket. Sets the timeouts and retries, and explains the server's
-//! errors. `rusty-s3` signs the requests. Requests use path-style URLs, which all servers support.
+//! errors. `rusty-s3` signs the requests. Requests use path-style URLs, which nearly all servers support.
 
 mod credentials;
 #[cfg(test)]
 mod tests;
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use backon::BlockingRetryable;
@@ -22,7 +23,7 @@ use skep_http_client::{HttpError, chain};
 use skep_model::RepositoryAssignment;
 use skep_storage::Error;
 use tokio::runtime::Handle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::credentials::Provider;
 use crate::storage::Storage;
@@ -30,7 +31,11 @@ use crate::storage::Storage;
 /// A request may take this long, plus the time that its data takes at [`MIN_BYTES_PER_SECOND`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_BYTES_PER_SECOND: u64 = 100_000;
+/// A server that has never responded is probably misconfigured, so the user learns that soon.
 const RETRY_DELAYS_S: [u64; 3] = [1, 3, 6];
+/// Once the server has responded, a request is repeated for this long, as in restic.
+const MAX_OUTAGE: Duration = Duration::from_secs(15 * 60);
+const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// How long a signature is valid, in seconds. This equals the clock skew that S3 tolerates.
 const SIGNATURE_LIFETIME_S: u64 = 15 * 60;
 /// The max size of a response body. Only indexes, snapshots and keys are read in a single request.
@@ -45,6 +50,7 @@ pub struct S3 {
     credentials: Provider,
     client: Client,
     runtime: Handle,
+    has_responded: AtomicBool,
 }
 
 struct Request<'a> {
@@ -85,6 +91,21 @@ impl ErrorResponse {
     fn parse(body: &[u8]) -> ErrorResponse {
         quick_xml::de::from_reader(body).unwrap_or_default()
     }
+}
+
+fn is_transient(status: StatusCode, body: &[u8]) -> bool {
+    match status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => true,
+        // AWS closes an upload that is idle with this error.
+        StatusCode::BAD_REQUEST => ErrorResponse::parse(body).code.as_deref() == Some("RequestTimeout"),
+        StatusCode::NOT_IMPLEMENTED | StatusCode::INSUFFICIENT_STORAGE => false,
+        status => status.is_server_error(),
+    }
+}
+
+fn retry_delays(goes_on: impl Fn() -> bool) -> impl Iterator<Item = Duration> {
+    let later = std::iter::from_fn(move || goes_on().then_some(OUTAGE_RETRY_DELAY));
+    RETRY_DELAYS_S.map(Duration::from_secs).into_iter().chain(later)
 }
 
 /// The bucket and the prefix of `s3://BUCKET/PREFIX`.
@@ -140,6 +161,7 @@ impl S3 {
             credentials: Provider::new(config),
             client: client.map_err(|error| Error::Backup(chain(&error)))?,
             runtime,
+            has_responded: AtomicBool::new(false),
         })
     }
 
@@ -155,15 +177,17 @@ impl S3 {
 
     /// Retries while the server is unreachable or overloaded. All requests are idempotent.
     fn send_with_retry(&self, request: &Request) -> Result<(StatusCode, Bytes), Error> {
-        let is_transient =
-            |status: &StatusCode| status.is_server_error() || [408, 429].contains(&status.as_u16());
         // An `Err` from this closure triggers a retry. The `Err` wraps the attempt's whole result, so that
         // the last result can be returned if all attempts fail.
         let attempt = || match self.runtime.block_on(self.send(request)) {
-            Ok(response) if !is_transient(&response.0) => Ok(response),
+            Ok((status, body)) if !is_transient(status, &body) => {
+                self.has_responded.store(true, Ordering::Relaxed);
+                Ok((status, body))
+            }
             failure => Err(failure),
         };
-        let delays = RETRY_DELAYS_S.map(Duration::from_secs).into_iter();
+        let (start, has_responded) = (Instant::now(), self.has_responded.load(Ordering::Relaxed));
+        let delays = retry_delays(move || has_responded && start.elapsed() < MAX_OUTAGE);
         attempt.retry(delays).call().or_else(|failure| failure)
     }
 

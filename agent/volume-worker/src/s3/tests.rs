@@ -102,6 +102,44 @@ fn requests_carry_the_session_token_of_the_key_or_of_the_instance_role() {
     assert!(query(&s3).contains("X-Amz-Security-Token=of%2Frole&"));
 }
 
+#[test]
+fn a_request_that_the_server_has_timed_out_is_repeated() {
+    let runtime = Runtime::new().unwrap();
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let s3 = S3::new(
+        &item(&format!("http://{}", listener.local_addr().unwrap())),
+        runtime.handle().clone(),
+    );
+    let responses = [
+        (400, "RequestTimeout"),
+        (200, ""),
+        (400, "InvalidRequest"),
+        (200, ""),
+    ];
+    let count = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
+    let respond = move || {
+        let (status, code) = responses[count.fetch_add(1, Ordering::Relaxed)];
+        let status = StatusCode::from_u16(status).unwrap();
+        std::future::ready((status, format!("<Error><Code>{code}</Code></Error>")))
+    };
+    runtime.spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
+    let s3 = s3.unwrap();
+    s3.write("a", vec![1]).unwrap();
+    assert!(s3.has_responded.load(Ordering::Relaxed));
+    assert!(
+        s3.write("a", vec![1])
+            .unwrap_err()
+            .to_string()
+            .contains("InvalidRequest")
+    );
+}
+
+#[test]
+fn only_an_outage_is_retried_for_long() {
+    assert_eq!(retry_delays(|| false).sum::<Duration>(), Duration::from_secs(10));
+    assert_eq!(retry_delays(|| true).nth(100), Some(OUTAGE_RETRY_DELAY));
+}
+
 /// A SeaweedFS process, which is killed on drop.
 struct Server {
     process: Child,
