@@ -6,6 +6,7 @@ use serde_json::Value;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Machine, Machines, until};
 
+use super::abilities::{ABILITIES, RUN, expect_abilities};
 use super::docker_stop::{DEPLOY, PROCESSES, START, wait_for, wait_for_tasks};
 use super::installation::ADVICE;
 use super::{DEFAULT_TIMEOUT, install};
@@ -19,27 +20,8 @@ pub const TESTS: &[Test<Machines>] = &[
     slow("live_restore_follows_the_engine", newer_engine).after("live_restore_is_turned_off_by_an_upgrade"),
 ];
 
-/// `plain` has no restart policy, and `a-sidecar` can start only after it.
-const RUN: &str = "docker network create local; docker network create other
-docker volume create --opt type=tmpfs --opt device=tmpfs memory
-docker run --detach --init --name plain --network local --add-host host:host-gateway --volume memory:/data \
-    --health-cmd 'test ! -e /tmp/sick' --health-interval 1s --health-timeout 5s --health-retries 1 busybox sleep 100000
-docker run --detach --init --name a-sidecar --network container:plain busybox sleep 100000";
-/// Each line must succeed within the timeout.
-const ABILITIES: &str = r#"docker exec plain touch /tmp/sick; docker ps --filter health=unhealthy | grep plain
-docker exec plain rm -f /tmp/sick; docker ps --filter health=healthy | grep plain
-word=$(date +%N); docker exec plain sh -c "echo $word >/proc/1/fd/1"; sleep 0.2; docker logs plain | grep $word
-docker exec a-sidecar nslookup -type=a plain | grep 'Name:'
-docker exec plain grep -w host /etc/hosts | grep '^[0-9]'
-docker run --rm --volume memory:/data busybox touch /data/file; docker exec plain rm /data/file
-docker network connect other plain; docker network disconnect other plain
-docker exec plain grep 127.0.0.11 /etc/resolv.conf"#;
 const TASKS: &str = "db job web";
 const RESTART: &str = "systemctl reset-failed docker; systemctl restart docker";
-
-fn expect_abilities(machine: &Machine) -> Result<()> {
-    ABILITIES.lines().try_for_each(|line| wait_for(machine, line))
-}
 
 fn expect_live_restore(machine: &Machine, is_on: bool) -> Result<()> {
     let shown = machine.sh("docker info --format '{{.LiveRestoreEnabled}}'")?;

@@ -16,6 +16,7 @@
 //! labelled as the next version, and supports the test-only feature level (`feature_level::TEST_ONLY`).
 //! `SKEP_PACKAGE_BASELINE` names the baseline's package, with which `baseline_upgrade.rs` runs last.
 
+mod abilities;
 mod agent_restart;
 mod apt_repository;
 mod baseline_upgrade;

@@ -1,7 +1,8 @@
 //! Does routine maintenance on a swarm of Docker's and on one of Skep's. Each has two managers and a worker. The
 //! worker runs a database that counts its commits, and a web server that logs each request.
 //!
-//! Skep must have the ideal outcome in every row. Swarm's outcomes depend on timing, so they are only printed.
+//! Skep must have the ideal outcome in every row. Its worker has Engine 20.10, and then the newest.
+//! Swarm's outcomes depend on timing, so they are only printed.
 
 use std::time::Duration;
 
@@ -9,15 +10,22 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Machine, Machines, swarm, until};
 
+use super::abilities::{RUN, RUN_MORTAL, expect_abilities, expect_handled_exits};
 use super::docker_stop::{COPY_DATA_ROOT, START, UPGRADE, wait_for};
 use super::{DEFAULT_TIMEOUT, boot, install};
 
 pub const TESTS: &[Test<()>] = &[
-    slow("routine_maintenance_with_swarm", |()| run(false)),
-    slow("routine_maintenance_with_skep", |()| run(true)),
+    slow("routine_maintenance_with_swarm", |()| run(Side::build(false)?)),
+    slow("routine_maintenance_with_skep", |()| run(Side::build(true)?)),
+    slow("routine_maintenance_with_live_restore", |()| {
+        let side = Side::build(true)?;
+        side.worker().upgrade_docker()?;
+        side.wait_for_containers(2)?;
+        run(side)
+    }),
 ];
 
-/// A row's name, the number of containers that run afterwards, and its work.
+/// A row's name, the number of tasks that run afterwards, and its work.
 type Row = (&'static str, usize, fn(&Side) -> Result<()>);
 
 const ROWS: &[Row] = &[
@@ -29,6 +37,18 @@ const ROWS: &[Row] = &[
         side.on_worker("systemctl kill --kill-who=main --signal=KILL docker")
     }),
     ("upgrade Docker", 2, |side| side.on_worker(UPGRADE)),
+    ("restart the agent", 2, |side| {
+        side.keeps_database("systemctl restart skep")
+    }),
+    ("upgrade Skep", 2, |side| {
+        side.keeps_database("dpkg --install /root/skep-next.deb")
+    }),
+    ("stop the agent for a while", 2, |side| {
+        let seconds = OBSERVATION_TIME.as_secs();
+        side.keeps_database(&format!(
+            "systemctl stop skep; sleep {seconds}; systemctl start skep"
+        ))
+    }),
     ("take a cold backup", 2, |side| {
         side.while_stopped(
             "cd /var/lib/docker/volumes; cp -a data /root/backup; sleep 2; diff -r data /root/backup",
@@ -70,7 +90,7 @@ create db --mount src=data,dst=/data --mount type=bind,src=/srv,dst=/notes busyb
 /// Commits are read before rows, because the database keeps writing.
 const COUNT: &str = "count() { wc -l <$1; }; touch /srv/stops; count /srv/commits
 count $(docker info --format '{{.DockerRootDir}}')/volumes/data/_data/rows; count /srv/starts; count /srv/stops
-docker ps --quiet --filter name=^db | wc -l; docker ps --quiet | wc -l";
+docker ps --quiet --filter name=^db | wc -l; docker ps --quiet --filter label=com.docker.swarm.task | wc -l";
 
 /// The counts are totals since the first row.
 #[derive(Debug, Default, PartialEq)]
@@ -81,13 +101,21 @@ struct Outcome {
     logs_fail: bool,
 }
 
-struct Side(Machines);
+struct Side {
+    machines: Machines,
+    is_skep: bool,
+}
 
-fn run(is_skep: bool) -> Result<()> {
-    let side = Side::build(is_skep)?;
+fn run(side: Side) -> Result<()> {
+    let is_skep = side.is_skep;
+    side.on_worker(RUN)?;
     for &(name, containers, work) in ROWS {
         side.on_worker("systemctl reset-failed docker")?;
+        if is_skep {
+            side.on_worker(RUN_MORTAL)?;
+        }
         let result = work(&side).and_then(|()| side.wait_for_containers(containers));
+        let result = result.and_then(|()| side.check_abilities());
         let outcome = side.outcome().context(name)?;
         println!("    {name}: {outcome:?}");
         if let Err(error) = result {
@@ -116,16 +144,20 @@ fn enable_ufw(side: &Side) -> Result<()> {
 
 impl Side {
     fn build(is_skep: bool) -> Result<Side> {
-        let side = Side(boot(&[0; 3])?);
+        let side = Side {
+            machines: boot(&[0; 3])?,
+            is_skep,
+        };
         if is_skep {
-            side.0.on_all(|machine| install(machine, "/root/skep.deb"))?;
+            side.machines
+                .on_all(|machine| install(machine, "/root/skep.deb"))?;
         }
         side.manager().sh("docker swarm init")?;
         for (number, role) in [(2, "manager"), (3, "worker")] {
             let join = side
                 .manager()
                 .sh(&format!("docker swarm join-token {role} | grep -e --token"))?;
-            side.0.machine(number).sh(&join)?;
+            side.machines.machine(number).sh(&join)?;
         }
         side.manager().sh(DEPLOY)?;
         side.wait_for_containers(2)?;
@@ -133,15 +165,39 @@ impl Side {
     }
 
     fn manager(&self) -> &Machine {
-        self.0.machine(1)
+        self.machines.machine(1)
     }
 
     fn worker(&self) -> &Machine {
-        self.0.machine(3)
+        self.machines.machine(3)
     }
 
     fn on_worker(&self, script: &str) -> Result<()> {
         self.worker().sh(script).map(drop)
+    }
+
+    fn check_abilities(&self) -> Result<()> {
+        if !self.is_skep {
+            return Ok(());
+        }
+        self.on_worker("docker start plain a-sidecar")?;
+        expect_abilities(self.worker()).and_then(|()| expect_handled_exits(self.worker()))
+    }
+
+    /// Runs a script about Skep's agent, which must not restart the database.
+    fn keeps_database(&self, script: &str) -> Result<()> {
+        if !self.is_skep {
+            return Ok(());
+        }
+        let task = || {
+            self.manager()
+                .sh("docker service ps --quiet --filter desired-state=running db")
+        };
+        let before = task()?;
+        self.on_worker(script)?;
+        self.wait_for_containers(2)?;
+        ensure!(task()? == before, "the database has a new task");
+        Ok(())
     }
 
     fn while_stopped(&self, script: &str) -> Result<()> {
@@ -153,7 +209,7 @@ impl Side {
     fn with_rule(&self, filter: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
         let iptables = |action| {
             let command = format!("iptables {action} INPUT -p tcp --dport 2377 {filter} -j DROP");
-            self.0.on_all(|machine| machine.sh(&command)).map(drop)
+            self.machines.on_all(|machine| machine.sh(&command)).map(drop)
         };
         iptables("-I")?;
         work().and(iptables("-D"))
@@ -177,7 +233,9 @@ impl Side {
     fn wait_for_containers(&self, count: usize) -> Result<()> {
         wait_for(
             self.worker(),
-            &format!("test $(docker info --format '{{{{.ContainersRunning}}}}') = {count}"),
+            &format!(
+                "tasks=$(docker ps --quiet --filter label=com.docker.swarm.task); test $(echo $tasks | wc -w) = {count}"
+            ),
         )?;
         if count > 0 {
             swarm::wait_for_nodes(self.manager(), 3, DEFAULT_TIMEOUT)?;
