@@ -1,6 +1,6 @@
 //! The inputs of the node's network: fixed settings and the changing desired state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -72,4 +72,6 @@ pub struct DesiredNetworkState {
     pub index: u64,
     /// The hashes of this node's ended tasks. `assignments` may still list these tasks.
     pub ended_tasks: Arc<BTreeSet<u64>>,
+    /// See [`crate::peers::core::task_echo::task_processes`].
+    pub task_processes: Arc<BTreeMap<u32, i64>>,
 }

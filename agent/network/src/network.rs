@@ -1,19 +1,21 @@
 //! The handle of a running network: its reports, its requests, and its stop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
+use skep_failover::io::task_echo;
 use skep_failover::{LeaseStatus, Probe};
 use skep_host::error_format::chain;
-use skep_model::Timestamp;
 use skep_model::api::dns::ZoneServerStatus;
 use skep_model::api::ingress::AddressUse;
 use skep_model::api::net::PathInfo;
 use skep_model::{Address, FloatingIpAssignment, FlowHistory, Nanos, NetworkAssignment, PolicyViolation};
+use skep_model::{Task, TaskId, Timestamp};
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -35,6 +37,8 @@ use crate::flows::io::monitor::{Batch, FlowMonitor};
 use crate::flows::io::recorder::RecorderHandle;
 use crate::gateway::core::stats::GatewayStats;
 use crate::io::namespace::Namespace;
+use crate::peers::core::peer_addresses::peer_address;
+use crate::peers::core::task_echo::task_key;
 use crate::policy::core::violations::name_violations;
 use crate::reconciler::io::channels::{ReconcilerRequest, StopRequest};
 use crate::{DesiredNetworkState, Driver, NetworkError};
@@ -144,6 +148,28 @@ impl Network {
     /// probes of several peers.
     pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
         self.probes.probe.alive.clone()
+    }
+
+    /// The indexes of the nodes whose kernel responds, but whose agent does not.
+    pub fn silent(&self) -> watch::Receiver<Arc<BTreeSet<u32>>> {
+        self.probes.probe.silent.clone()
+    }
+
+    /// Asks the data planes of the tasks' nodes. Returns the tasks that are confirmed to run within `timeout`.
+    ///
+    /// # Errors
+    /// When the socket cannot be opened or read.
+    pub async fn running_tasks(&self, tasks: &[&Task], timeout: Duration) -> io::Result<Vec<TaskId>> {
+        let assignments = self.desired.borrow().assignments.clone();
+        let targets = tasks.iter().filter_map(|task| {
+            let address = peer_address(&assignments, assignments.peers.get(&task.node_id)?)?;
+            let target = task_echo::Target {
+                node: (address, skep_failover::DEFAULT_PORT).into(),
+                key: task_key(&task.id),
+            };
+            Some((task.id.clone(), target))
+        });
+        task_echo::ask(self.data_path_address, targets.collect(), timeout).await
     }
 
     /// Whether this node is cut off from all other nodes. That is the case if each of them is marked as dead

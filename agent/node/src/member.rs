@@ -27,6 +27,7 @@ mod attachment_sync;
 mod engine_description;
 mod firewall_checks;
 mod kept_network;
+mod kept_tasks;
 mod manager_discovery;
 mod network;
 mod restart_standalone_containers;
@@ -194,6 +195,7 @@ impl Member {
             channels.manager.subscribe(),
             network.clone(),
         ));
+        self.spawn(kept_tasks::run(channels.manager.subscribe(), network.clone()));
         self.spawn(local_networks::run(channels.reporter()));
         self.spawn(engine_description::run(
             engine.clone(),

@@ -61,6 +61,7 @@ pub use rpc::peer_tls::{accept_peer, connect_peer};
 
 // A running manager.
 pub use leader::background_jobs::run_while_leader;
+pub use leader::dispatcher::heartbeat_period;
 pub use manager::{Manager, ManagerApi};
 pub use node_requests::{LogError, NodeLog};
 pub use raft::group::{Leader, LogStats};

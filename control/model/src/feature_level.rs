@@ -6,8 +6,10 @@ pub const DATABASES: u32 = 2;
 /// The level from which a database on an external volume that binds a directory is pinned, and all refusals quote
 /// the names in their commands.
 pub const EXTERNAL_VOLUMES: u32 = 3;
+/// The level from which tasks with data outlive their node's agent.
+pub const KEPT_TASKS: u32 = 4;
 /// The newest level that this version supports. A new swarm starts at this level.
-pub const LATEST: u32 = EXTERNAL_VOLUMES;
+pub const LATEST: u32 = KEPT_TASKS;
 /// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden
 /// option `--newest-level`.
 pub const TEST_ONLY: u32 = LATEST + 1;

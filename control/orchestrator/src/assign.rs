@@ -293,7 +293,7 @@ fn published_assignment(state: &ClusterState, service: &Service) -> Option<Publi
             },
             node_index: node_index(state, &task.node_id),
             draining,
-            is_engine_down: state.is_engine_down(&task.node_id),
+            is_engine_down: state.outage(&task.node_id) >= Outage::Confirmed,
         })
     });
     Some(PublishedServiceAssignment {

@@ -9,7 +9,7 @@
 //! Once every node supports the next level, [`RaiseLevel`] raises the level. This happens at the operator's
 //! command, or else after a week. Until the level rises, every node can go back to the previous version.
 
-use skep_model::feature_level::TEST_ONLY;
+use skep_model::feature_level::{KEPT_TASKS, TEST_ONLY};
 use skep_model::*;
 
 use crate::errors::failed_precondition;
@@ -25,6 +25,7 @@ pub const AUTO_RAISE_DELAY: Nanos = 7 * 24 * 3600 * SECOND;
 fn required_level(change: &Change) -> u32 {
     match change {
         Change::CreateNetwork(c) if c.spec.name == TEST_ONLY_NETWORK => TEST_ONLY,
+        Change::ReportNode(c) if c.kept_tasks.is_some() => KEPT_TASKS,
         Change::InitCluster(_)
         | Change::UpdateCluster(_)
         | Change::CreateNode(_)

@@ -50,6 +50,7 @@ pub mod imported_services;
 pub mod indexed_table;
 mod indexes;
 pub mod ipam;
+pub mod kept_tasks;
 pub mod labels;
 pub mod lifecycle;
 pub mod local_image;

@@ -88,6 +88,7 @@ pub fn take_over(
     node.message.clear();
     node.is_isolated = false;
     node.lacks_engine = false;
+    node.kept_tasks.clear();
     node.address_conflict.clear();
     node.refused_hostname.clear();
     node.has_refused_key = false;

@@ -144,9 +144,22 @@ impl ClusterState {
             .map_or(node_id.as_str(), |node| node_name(node))
     }
 
-    /// See [`NodeDescription::is_engine_down`].
-    pub fn is_engine_down(&self, node_id: &NodeId) -> bool {
-        self.nodes.get(node_id).is_some_and(|node| node.is_engine_down())
+    /// Whether the task runs although its node is down. See [`crate::kept_tasks`].
+    pub fn is_kept(&self, task: &Task) -> bool {
+        let node = self.nodes.get(&task.node_id);
+        node.is_some_and(|node| node.state() == NodeState::Down && node.kept_tasks.contains(&task.id))
+    }
+
+    /// Whether the task counts as lost with its node.
+    pub fn is_task_lost(&self, task: &Task) -> bool {
+        !self.may_run(&task.node_id) && !self.is_kept(task)
+    }
+
+    /// The outage of a removed node is total.
+    pub fn outage(&self, node_id: &NodeId) -> Outage {
+        self.nodes
+            .get(node_id)
+            .map_or(Outage::Total, |node| node.outage())
     }
 
     pub fn is_ready(&self, node_id: &NodeId) -> bool {
@@ -318,11 +331,11 @@ pub fn holds_addresses(task: &Task) -> bool {
 }
 
 /// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is
-/// absent, `Some(true)` if it is draining, and `Some(false)` otherwise. The tables hold only running tasks on
-/// nodes that are not down. A task that was asked to stop before it ran is never added. DNS also has some
+/// absent, `Some(true)` if it is draining, and `Some(false)` otherwise. The tables hold only running tasks that
+/// are not lost with their node. A task that was asked to stop before it ran is never added. DNS also has some
 /// starting tasks: see [`TaskStatus::resolves_early`].
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
-    let runs = observed_state(task) == TaskState::Running && state.may_run(&task.node_id);
+    let runs = observed_state(task) == TaskState::Running && !state.is_task_lost(task);
     let draining = !should_run(task) || is_evicted(task);
     let is_listed = runs && (!draining || task.withdrawn_at != 0);
     // An unhealthy task drains too, because it is about to be stopped.

@@ -23,6 +23,7 @@ mod floating_ip;
 mod gateway;
 mod golden;
 mod joining;
+mod kept_tasks;
 mod lifecycle;
 mod local_images;
 mod network_updates;

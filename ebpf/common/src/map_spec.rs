@@ -107,4 +107,5 @@ pub type PerCpuArray<V> = Map<u32, V>;
 pub type SkStorage<V> = Map<u32, V>;
 pub type Queue<V> = Map<(), V>;
 pub type ProgramArray = Map<u32, u32>;
+pub type DevMapHash = Map<u32, [u32; 2]>;
 pub type RingBuf = Map<(), ()>;

@@ -58,6 +58,9 @@ macro_rules! with_maps {
                 /// The liveness mark of each node that is dead, runs without its agent (*silent*), or has
                 /// just recovered. The probe thread writes this map.
                 NODE_LIVENESS: HashMap<u32, u32>, Fixed(16_384), Pinned;
+                /// The loopback device of each local task with a mount. The kernel removes an entry with the
+                /// task's network namespace, so the map stays correct without the agent.
+                TASK_DEVICES: DevMapHash, Fixed(4096), Unpinned;
                 ACTIVE_NODES: HashMap<Address, ActiveNodeValue>, Fixed(1024), Pinned;
                 LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue>, Fixed(4096), Pinned;
                 PUBLISHED: HashMap<PublishedKey, PublishedValue>, Fixed(MAX_PUBLISHED), Pinned;

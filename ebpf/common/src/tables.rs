@@ -38,6 +38,11 @@ pub const DSR_PROBE_LENGTH: usize = 72;
 /// The payload of an echo packet (as in BFD). It is sent to the probe port of a node whose agent does not
 /// respond. That node's data plane sends the packet back.
 pub const ECHO_PAYLOAD: [u8; 4] = *b"skek";
+/// The first payload bytes of an echo packet that asks for a task. The task's key in `TASK_DEVICES` follows,
+/// in network order, and then a nonce. The data plane sends the packet back only if it has the key.
+pub const TASK_ECHO_MAGIC: [u8; 4] = *b"sket";
+/// The payload length of a packet that begins with [`TASK_ECHO_MAGIC`].
+pub const TASK_ECHO_LENGTH: usize = 16;
 
 /// A node's status in the map `NODE_LIVENESS`: the node is dead, and its flows are lost.
 pub const MARK_GONE: u32 = 1;

@@ -7,6 +7,7 @@
 //! - `deny_list` writes the banned clients.
 //! - `flows` counts and expires flows.
 //! - `liveness` records dead nodes, and the active node of each floating IP.
+//! - `task_devices` lets the programs tell other nodes that a task still runs.
 //! - `policy` admits resolved addresses, and counts violations.
 //! - `older_connections` tracks the connections that are older than the policy.
 //! - `socket_programs` lets local processes reach published ports.
@@ -30,6 +31,7 @@ mod previous_layout;
 mod published_ports;
 mod route_announcer;
 mod socket_programs;
+mod task_devices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -86,6 +88,8 @@ pub enum DatapathError {
     Attach(#[from] AttachError),
     #[error(transparent)]
     TestRun(#[from] TestRunError),
+    #[error("record a task's loopback device: {}", chain(_0))]
+    TaskDevice(#[source] aya::maps::xdp::XdpMapError),
     #[error("announce flows to other nodes: {0}")]
     Announce(#[source] std::io::Error),
     #[error("read the monotonic clock: {0}")]

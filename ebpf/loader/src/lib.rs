@@ -47,4 +47,5 @@ pub use skep_ebpf_common::{
 pub use skep_ebpf_common::{
     DIRECT_TEST_MAGIC, DIRECT_TEST_OFFSET, DIRECT_TEST_TTL, DirectTraffic, ETHERTYPE_DIRECT_TEST,
 };
+pub use skep_ebpf_common::{TASK_ECHO_LENGTH, TASK_ECHO_MAGIC};
 pub use tables::*;

@@ -1,6 +1,6 @@
 //! Pauses, restarts and kills agents. Open connections must survive with only a short pause. The same must
 //! hold when agents change how they attach their eBPF programs (`--attach`). A service's only task must still
-//! get new connections while its agent is down.
+//! get new connections while its agent is down. Tasks with data must outlive an agent that stays away.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::sleep;
@@ -20,6 +20,10 @@ pub const TESTS: &[Test<Cluster>] = &[
     slow(
         "only_task_gets_connections_while_its_agent_is_down",
         only_task_gets_connections_while_its_agent_is_down,
+    ),
+    slow(
+        "tasks_with_data_outlive_their_agent",
+        tasks_with_data_outlive_their_agent,
     ),
     slow(
         "sessions_survive_switch_to_clsact_and_back",
@@ -199,6 +203,87 @@ fn only_task_gets_connections_while_its_agent_is_down(cluster: &Cluster) -> Resu
         failed.first()
     );
     avoided.map(drop)
+}
+
+/// `db` is pinned. `files` and `mortal` write to a directory that all nodes could share, and have no overlay.
+fn tasks_with_data_outlive_their_agent(cluster: &Cluster) -> Result<()> {
+    const SERVICES: [&str; 4] = ["db", "files", "mortal", "stateless"];
+    const SHARED: &str = "--mount=type=bind,src=/tmp,dst=/data";
+    let (entry, away) = (cluster.node(1), cluster.node(2));
+    let docker = |line: &str| entry.docker_ok(&Vec::from_iter(line.split(' ')));
+    let set_others = |availability: &str| {
+        let set = |node| docker(&format!("node update --availability={availability} {node}"));
+        ["node1", "node3"]
+            .into_iter()
+            .try_for_each(|node| set(node).map(drop))
+    };
+    set_others("pause")?;
+    let options: [&[&str]; 4] = [
+        &["--network=app", "--mount=src=outlive,dst=/data"],
+        &[SHARED],
+        &[SHARED],
+        &[],
+    ];
+    let mut services = SERVICES.into_iter().zip(options);
+    let created =
+        services.try_for_each(|(name, options)| swarm::create(cluster, name, options, "1/1").map(drop));
+    created.and(set_others("active"))?;
+    let wanted = |name: &str| {
+        docker(&format!(
+            "service ps --filter=desired-state=running --format={} {name}",
+            "{{.Node}}:{{.ID}}"
+        ))
+    };
+    let wait_for_move = |name: &str| {
+        until(&format!("{name} has moved"), 3 * DEFAULT_TIMEOUT, || {
+            let task = wanted(name)?;
+            Ok((task.starts_with("node") && !task.starts_with("node2")).then_some(()))
+        })
+    };
+    let before = [wanted("db")?, wanted("files")?];
+    let mortal = swarm::containers(cluster, "mortal")?.remove(0);
+    let clients = swarm::containers(cluster, "web")?;
+    let client = &clients
+        .iter()
+        .find(|task| task.node == 1)
+        .context("no task on node1")?
+        .name;
+    swarm::responding_hosts(entry, client, "http://db/", 1)?;
+    let pause = Duration::from_millis(50);
+    let sessions =
+        entry.start_sessions(client, "db:80", SessionKind::Echo, 4, 10 * DEFAULT_TIMEOUT, pause)?;
+
+    away.stop_agent(Signal::SIGKILL)?;
+    let while_away = (|| {
+        wait_for_move("stateless")?;
+        let status = entry.skep_output(&["status"])?.stdout;
+        ensure!(
+            status.contains("its tasks of db, files, mortal keep running"),
+            "{status}"
+        );
+        away.engine(&["kill", &mortal.id])?.ok()?;
+        wait_for_move("mortal")?;
+        swarm::responding_hosts(entry, client, "http://db/", 5).map(drop)
+    })();
+    away.start_agent()?;
+    swarm::wait_for_nodes(entry, 3, DEFAULT_TIMEOUT)?;
+    sleep(SETTLE_TIME);
+    sessions.end()?;
+    let (sessions, after) = (sessions.finish()?, [wanted("db")?, wanted("files")?]);
+    swarm::remove(cluster, &SERVICES)?;
+    while_away?;
+    ensure!(after == before, "{before:?} became {after:?}");
+    ensure!(sessions.iter().all(|session| session.ok), "{sessions:?}");
+    // The other tests need tasks of `web` on each node.
+    docker("service update --detach --force --update-parallelism=0 web")?;
+    until("web is back on node2", DEFAULT_TIMEOUT, || {
+        let tasks = swarm::containers(cluster, "web")?;
+        let are_new = tasks
+            .iter()
+            .all(|task| clients.iter().all(|old| old.id != task.id));
+        Ok((are_new && tasks.len() == clients.len()).then_some(()))
+    })?;
+    swarm::wait_for_replicas(entry, "web", "6/6", DEFAULT_TIMEOUT).map(drop)
 }
 
 fn sessions_survive_switch_to_clsact_and_back(cluster: &Cluster) -> Result<()> {

@@ -3,3 +3,4 @@
 pub(crate) mod maps;
 mod older_connections;
 pub(crate) mod queries;
+pub(crate) mod task_devices;

@@ -5,3 +5,4 @@ pub mod ended_tasks;
 pub(crate) mod health;
 pub mod peer_addresses;
 pub(crate) mod probes;
+pub mod task_echo;

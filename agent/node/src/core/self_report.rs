@@ -14,7 +14,7 @@ use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{
-    Address, DatabaseMount, Dsr, FullDisk, NodeDescription, NodeFinding, ProviderReport, TunnelKey,
+    Address, DatabaseMount, Dsr, FullDisk, NodeDescription, NodeFinding, Outage, ProviderReport, TunnelKey,
     Unenforced,
 };
 
@@ -191,12 +191,7 @@ pub struct SelfReport {
     pub unreachable_services: BTreeMap<String, u32>,
     /// See [`NodeDescription::address_conflicts`].
     pub address_conflicts: BTreeMap<u32, String>,
-    /// See [`NodeDescription::is_engine_down`].
-    pub is_engine_down: bool,
-    /// See [`NodeDescription::is_engine_lost`].
-    pub is_engine_lost: bool,
-    /// See [`NodeStatus::lacks_engine`].
-    pub lacks_engine: bool,
+    pub outage: Outage,
     /// Whether Docker and its containers are stopping or stopped. See `docker_stop.rs`.
     pub is_docker_stopped: bool,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
@@ -214,14 +209,16 @@ impl SelfReport {
     /// Keeps traffic and new tasks away from this node until [`Self::record_engine_response`].
     pub fn record_docker_stop(&mut self) {
         self.is_docker_stopped = true;
-        self.is_engine_down = true;
+        self.outage = self.outage.max(Outage::Confirmed);
         self.set_problems(Component::Engine, ["Docker was stopped on this node".to_string()]);
     }
 
     /// Records that the Engine has not responded for `duration`, which is more than a restart takes.
     pub fn record_engine_outage(&mut self, duration: Duration) {
-        self.is_engine_down = true;
-        self.lacks_engine = duration >= REPLACE_AFTER;
+        self.outage = match duration >= REPLACE_AFTER {
+            true => Outage::Prolonged,
+            false => Outage::Confirmed,
+        };
         if !self.is_docker_stopped {
             let text = "the Docker Engine of this node does not respond: see systemctl status docker";
             self.set_problems(Component::Engine, [text.to_string()]);
@@ -230,9 +227,7 @@ impl SelfReport {
 
     /// Ends an outage or a stop. `defect` is the reason why the Engine still cannot run tasks.
     pub fn record_engine_response(&mut self, defect: Option<String>) {
-        self.is_engine_down = false;
-        self.is_engine_lost = false;
-        self.lacks_engine = false;
+        self.outage = Outage::None;
         self.is_docker_stopped = false;
         self.set_problems(Component::Engine, defect);
     }
@@ -263,7 +258,7 @@ impl SelfReport {
         let known = || self.node_findings.iter().chain(&self.engine_findings);
         let is_described = |component: Component| match component {
             // The findings about the Engine are from the time when it responded.
-            Component::Engine if self.is_engine_down => false,
+            Component::Engine if self.outage >= Outage::Confirmed => false,
             _ => known().any(|one| one.object.is_empty() && component.is_described_by(&one.id)),
         };
         let others = self.problems().filter(|(component, _)| !is_described(*component));
@@ -339,8 +334,8 @@ impl SelfReport {
                 unreachable_services: self.unreachable_services.clone(),
                 address_conflicts: self.address_conflicts.clone(),
                 agent_version: skep_common::version::get().to_string(),
-                is_engine_down: self.is_engine_down,
-                is_engine_lost: self.is_engine_lost,
+                is_engine_down: self.outage >= Outage::Confirmed,
+                is_engine_lost: self.outage >= Outage::Brief,
                 is_partial: engine.is_none(),
                 ..engine.unwrap_or_default()
             }),
@@ -350,7 +345,7 @@ impl SelfReport {
                 .problems
                 .keys()
                 .any(|component| component.blocks_scheduling()),
-            lacks_engine: self.lacks_engine,
+            lacks_engine: self.outage >= Outage::Prolonged,
             reach: self.unreachable_nodes.as_ref().map(|nodes| Reachability {
                 unreachable: nodes.iter().copied().collect(),
             }),

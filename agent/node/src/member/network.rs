@@ -12,6 +12,7 @@ use skep_manager::Identity;
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_network::connectivity::core::messages::data_path_port;
 use skep_network::peers::core::ended_tasks::ended_task_hashes;
+use skep_network::peers::core::task_echo::task_processes;
 use skep_network::{DesiredNetworkState, Network, NetworkConfig, TlsIdentity};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -62,19 +63,18 @@ pub async fn run(context: AgentContext, channels: Channels, feeds: Feeds, is_new
         publish(&tls_identity, to_tls_identity(&identity.borrow_and_update()));
         let is_docker_stopped = self_report.borrow().is_docker_stopped;
         let current = desired.borrow_and_update().clone();
+        let local = statuses.borrow_and_update().clone();
         let next = DesiredNetworkState {
             assignments: current.assignments.clone(),
             index: current.index,
-            ended_tasks: Arc::new(ended_task_hashes(
-                &current.assignments,
-                &statuses.borrow_and_update(),
-                is_docker_stopped,
-            )),
+            ended_tasks: Arc::new(ended_task_hashes(&current.assignments, &local, is_docker_stopped)),
+            task_processes: Arc::new(task_processes(&current.assignments, &local)),
         };
         feed.send_if_modified(|previous| {
             // Most task status changes do not affect the network.
             let differs = previous.index != next.index
                 || previous.ended_tasks != next.ended_tasks
+                || previous.task_processes != next.task_processes
                 || !Arc::ptr_eq(&previous.assignments, &next.assignments);
             *previous = next;
             differs

@@ -85,7 +85,7 @@ impl Supervisor {
         self.lost_at = Some(Instant::now());
         self.record_unannounced_stop(observed);
         let reporter = &self.worker.channels.reporter;
-        reporter.update(|self_report| self_report.is_engine_lost = true);
+        reporter.update(|self_report| self_report.outage = self_report.outage.max(skep_model::Outage::Brief));
     }
 
     /// Without `live-restore`, a dockerd that gets SIGTERM stops all containers, and systemd runs no hook before. The

@@ -8,7 +8,7 @@ mod image_pull;
 mod stop_remove;
 
 use skep_model::TaskState::{Assigned, Failed, Running, Starting};
-use skep_model::{Assignments, ErrorReason, TaskAssignment};
+use skep_model::{Assignments, ErrorReason, Outage, TaskAssignment};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -301,7 +301,7 @@ async fn engine_outage_is_a_node_problem_and_fails_no_task() {
         None,
         "the Engine may only restart"
     );
-    assert!(node.channels.self_report.borrow().is_engine_lost);
+    assert!(node.channels.self_report.borrow().outage >= Outage::Brief);
     node.assign("new", Assigned, None);
     sleep(SEVERAL_CHECKS).await;
     assert!(node.channels.problem(Component::Engine).is_some());

@@ -109,7 +109,7 @@ pub struct HostTask {
     /// The address of the task's node.
     #[prost(message, required, tag = "3")]
     pub address: Address,
-    /// See [`crate::NodeDescription::is_engine_down`].
+    /// Whether the node's outage is at least [`crate::Outage::Confirmed`].
     #[prost(bool, tag = "4")]
     pub is_engine_down: bool,
 }

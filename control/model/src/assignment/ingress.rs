@@ -61,7 +61,7 @@ pub struct PublishedTask {
     /// Whether the task is draining: it keeps its existing connections, but gets no new ones.
     #[prost(bool, tag = "4")]
     pub draining: bool,
-    /// See [`crate::NodeDescription::is_engine_down`].
+    /// Whether the node's outage is at least [`crate::Outage::Confirmed`].
     #[prost(bool, tag = "5")]
     pub is_engine_down: bool,
 }

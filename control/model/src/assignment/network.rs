@@ -132,7 +132,7 @@ pub struct EndpointAssignment {
     /// and DNS.
     #[prost(bool, tag = "7")]
     pub draining: bool,
-    /// See [`crate::NodeDescription::is_engine_down`].
+    /// Whether the node's outage is at least [`crate::Outage::Confirmed`].
     #[prost(bool, tag = "11")]
     pub is_engine_down: bool,
     /// Whether the task's names resolve in DNS even though `draining` is set. Used for a starting task, which

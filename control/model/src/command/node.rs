@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use crate::id::NodeId;
+use crate::id::{NodeId, TaskId};
 use crate::object::{Node, NodeDescription, NodeFinding, NodeState};
 use crate::open_enum::OptionalEnum;
 use crate::spec::NodeSpec;
@@ -69,6 +69,16 @@ pub struct ReportNode {
     pub is_isolated: Option<bool>,
     #[prost(bool, optional, tag = "20")]
     pub lacks_engine: Option<bool>,
+    #[prost(message, optional, tag = "26")]
+    pub kept_tasks: Option<KeptTasks>,
+}
+
+/// The new value of [`Node::kept_tasks`].
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(prost_path = "crate::prost_shim")]
+pub struct KeptTasks {
+    #[prost(message, repeated, tag = "1")]
+    pub ids: Vec<TaskId>,
 }
 
 /// The keys of a certificate renewal. Both fields are the SHA-256 of a public key.

@@ -8,7 +8,7 @@ use super::Meta;
 use crate::address::Address;
 use crate::cloud_provider::ProviderReport;
 use crate::directory_pin::DatabaseMount;
-use crate::id::{JoinTokenId, NodeId};
+use crate::id::{JoinTokenId, NodeId, TaskId};
 use crate::json::{Labels, StringEnum};
 use crate::open_enum::{OpenEnum, OptionalEnum, enum_accessors};
 use crate::spec::{GenericResource, NodeSpec, Platform, PortConfig, Protocol, Role};
@@ -89,7 +89,7 @@ pub struct Node {
     /// Whether overlay networking fails between this node and most of the nodes that it probes.
     #[prost(bool, tag = "23")]
     pub is_isolated: bool,
-    /// Whether the node's Docker Engine has not responded for a minute.
+    /// Stores [`Outage::Prolonged`]. Read it with [`Self::outage`].
     #[prost(bool, tag = "45")]
     pub lacks_engine: bool,
     /// For a node imported from Docker Swarm, its role in that swarm. Cleared once the node's host has joined
@@ -112,6 +112,26 @@ pub struct Node {
     /// Whether a WireGuard key in the node's last report was left out of `description`.
     #[prost(bool, tag = "37")]
     pub has_refused_key: bool,
+    /// The tasks that stay on the node if it is down, because they run without its agent. Sorted.
+    #[prost(message, repeated, tag = "51")]
+    pub kept_tasks: Vec<TaskId>,
+}
+
+/// The extent to which a node cannot act on its containers, which may still run. Each stage includes the
+/// earlier ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outage {
+    #[default]
+    None,
+    /// The Docker Engine does not respond, but may only be restarting. Updates spare the node's last tasks.
+    Brief,
+    /// The Engine is stopped, or is silent for longer than a restart takes. Nothing reads the containers'
+    /// output, so a task that logs will block. New connections prefer other nodes.
+    Confirmed,
+    /// The Engine has not responded for a minute. Tasks without data move.
+    Prolonged,
+    /// The node is down, so not even its agent can stop a task.
+    Total,
 }
 
 enum_accessors!(Node { state / set_state: NodeState });
@@ -120,20 +140,14 @@ impl Node {
     /// The label that names a node's site. Nodes at the same site reach each other at their local addresses.
     pub const SITE_LABEL: &str = "skep.network.site";
 
-    /// See [`NodeDescription::is_engine_down`].
-    pub fn is_engine_down(&self) -> bool {
-        self.description
-            .as_ref()
-            .is_some_and(|description| description.is_engine_down)
-    }
-
-    /// Whether the Engine may be unable to start a container. See [`NodeDescription::is_engine_lost`].
-    pub fn is_engine_lost(&self) -> bool {
-        self.is_engine_down()
-            || self
-                .description
-                .as_ref()
-                .is_some_and(|description| description.is_engine_lost)
+    pub fn outage(&self) -> Outage {
+        match &self.description {
+            _ if self.state() == NodeState::Down => Outage::Total,
+            _ if self.lacks_engine => Outage::Prolonged,
+            Some(description) if description.is_engine_down => Outage::Confirmed,
+            Some(description) if description.is_engine_lost => Outage::Brief,
+            _ => Outage::None,
+        }
     }
 
     /// The data path address, or the advertised address if the node has reported none.
@@ -240,11 +254,10 @@ pub struct NodeDescription {
     /// agent started. Only a report has this flag. See [`Self::completed_with`].
     #[prost(bool, tag = "32")]
     pub is_partial: bool,
-    /// Whether the Docker Engine is stopped, or has not responded for longer than a restart takes. Nothing then
-    /// reads the containers' output, so a task that logs will block.
+    /// Stores [`Outage::Confirmed`]. Read it with [`Node::outage`].
     #[prost(bool, tag = "46")]
     pub is_engine_down: bool,
-    /// Whether the Engine does not respond, although it may only be restarting.
+    /// Stores [`Outage::Brief`]. Read it with [`Node::outage`].
     #[prost(bool, tag = "47")]
     pub is_engine_lost: bool,
     /// The running databases of tasks that write to a directory of the host. Empty below feature level 2.

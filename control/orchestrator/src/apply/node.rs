@@ -239,6 +239,11 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     if let Some(lacks_engine) = c.lacks_engine {
         node.lacks_engine = lacks_engine;
     }
+    if let Some(kept) = &c.kept_tasks {
+        // The other tasks of a node that is down may have been replaced already.
+        let is_allowed = |id: &&TaskId| record.state() != NodeState::Down || record.kept_tasks.contains(id);
+        node.kept_tasks = kept.ids.iter().filter(is_allowed).cloned().collect();
+    }
     if c.demoted && node.spec.role() == Role::Worker {
         node.raft_id = 0;
         node.manager_address = String::new();

@@ -58,7 +58,7 @@ pub fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignme
         node_index: node_index(state, &task.node_id),
         names: names.clone(),
         draining,
-        is_engine_down: state.is_engine_down(&task.node_id),
+        is_engine_down: state.outage(&task.node_id) >= Outage::Confirmed,
         resolves_early: resolves_early(task) && is_starting(state, task),
         workload: service.map(|service| policy::public_workload(&service.spec)),
     };

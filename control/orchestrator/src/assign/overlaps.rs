@@ -31,6 +31,6 @@ pub fn is_slot_running_elsewhere(state: &ClusterState, task: &Task) -> bool {
                 && old.meta.created_at < task.meta.created_at
                 && !old.spec.container.mounts.is_empty()
                 && is_live(old)
-                && state.may_run(&old.node_id)
+                && !state.is_task_lost(old)
         })
 }

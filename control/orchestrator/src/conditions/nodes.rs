@@ -1,7 +1,7 @@
 //! The conditions of nodes, of their disks, and of the managers as a group. A ready node has a session with
 //! the leader and reports every change, so its last report is current.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::api::advice::Advice;
 use skep_model::api::condition::{Condition, Reporting};
@@ -13,7 +13,8 @@ use super::{claims, node_findings};
 use crate::constraint::allows_node;
 use crate::state::{By, ClusterState, node_name};
 use crate::swarm_summary::{self, members, quorum};
-use crate::volume::replication::failover::recovery_advice;
+use crate::volume::replication::failover::{recovery_advice, unless_locked};
+use crate::volume_data::records::candidates::node_reference;
 use crate::volume_data::records::placement::DataPlacement;
 
 /// A disk counts as nearly full when its free space is below both `size / DISK_FREE_DIVISOR` and
@@ -79,6 +80,7 @@ pub fn condition(state: &ClusterState, node: &Node) -> Condition {
             format!("node {name} has not come over from Docker Swarm yet"),
             Advice::run("skep migrate status"),
         ),
+        NodeState::Down if !node.kept_tasks.is_empty() => lacks_agent(state, node),
         NodeState::Down | NodeState::Disconnected => Finding::warning(
             FindingId::NodeDown,
             match is_drained(node).then(|| why_needed(state, node)).flatten() {
@@ -101,6 +103,26 @@ pub fn condition(state: &ClusterState, node: &Node) -> Condition {
         }
     };
     Condition::failing(&node.id, finding)
+}
+
+fn lacks_agent(state: &ClusterState, node: &Node) -> Finding {
+    let (name, reference) = (node_name(node), node_reference(state, &node.id));
+    let tasks = node.kept_tasks.iter().filter_map(|id| state.tasks.get(id));
+    let services = BTreeSet::from_iter(tasks.map(|task| task.service.name.as_str()));
+    let text = format!(
+        "node {name} is down, but its tasks of {} keep running without the agent",
+        Vec::from_iter(services).join(", ")
+    );
+    let advice = Advice::new(
+        format!("start Skep on {name}; see there why it stopped"),
+        "systemctl status skep",
+    );
+    let advice = unless_locked(state, &node.id, advice).or_last_resort(
+        format!("if Skep cannot run on {name}, and you have stopped its containers or cut it off, release the tasks"),
+        "their connections, and the protection from a second writer",
+        format!("docker node update --availability drain {reference}"),
+    );
+    Finding::warning(FindingId::NodeDown, text, advice)
 }
 
 pub fn disks(state: &ClusterState, _: &Evidence) -> Vec<Condition> {

@@ -44,8 +44,7 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         Condition::starting(name).with_findings(problem.or(crash))
     } else {
         let problem = is_not_restarted(state, service_tasks, &slots, now).or(crash);
-        let update =
-            update_waits_for_engine(state, service_tasks).or_else(|| update_waits(name, &slots, now));
+        let update = update_waits_for_node(state, service_tasks).or_else(|| update_waits(name, &slots, now));
         confirm(state, name, &slots).with_findings(problem.into_iter().chain(update))
     };
     Condition {
@@ -329,14 +328,19 @@ fn update_waits(name: &str, slots: &[Slot], now: Timestamp) -> Option<Finding> {
     ))
 }
 
-fn update_waits_for_engine(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
+fn update_waits_for_node(state: &ClusterState, service_tasks: &ServiceTasks) -> Option<Finding> {
     let service = Some(service_tasks.service).filter(|service| service.update_state().is_in_progress())?;
     let mut serving = service_tasks.tasks.iter().filter(|task| serves(state, task));
-    let task =
-        serving.find(|task| state.is_engine_down(&task.node_id) && !is_up_to_date(service, task, None))?;
+    let is_stuck = |task: &Task| state.outage(&task.node_id) >= Outage::Confirmed;
+    let task = serving.find(|task| is_stuck(task) && !is_up_to_date(service, task, None))?;
     let node = state.name_of_node(&task.node_id);
+    let part = if state.is_kept(task) {
+        "agent"
+    } else {
+        "Docker Engine"
+    };
     let text = format!(
-        "the update of service {} waits for the Docker Engine of {node}",
+        "the update of service {} waits for the {part} of {node}",
         service.spec.name
     );
     let advice = Advice::new(format!("get the cause and its fix on {node}"), "sudo skep doctor");

@@ -107,7 +107,7 @@ impl<'a> Slot<'a> {
     /// check, for what its predecessor still occupies, or for its volume to arrive.
     fn waits_normally(&self, state: &ClusterState, task: &Task, now: Timestamp) -> bool {
         let is_stopping = |other: &Task| {
-            !should_run(other) && !has_ended(other) && is_assigned(other) && state.may_run(&other.node_id)
+            !should_run(other) && !has_ended(other) && is_assigned(other) && !state.is_task_lost(other)
         };
         let is_moving = || {
             let record = DataPlacement::for_task(state, task).record;

@@ -34,7 +34,7 @@ pub fn host_task(state: &ClusterState, task: &Task) -> Option<HostTask> {
         task_id: task.id.clone(),
         node_index: node.index,
         address: parse_ip(&node.address)?.into(),
-        is_engine_down: node.is_engine_down(),
+        is_engine_down: node.outage() >= Outage::Confirmed,
     })
 }
 

@@ -7,11 +7,11 @@
 
 use skep_model::*;
 
+use crate::kept_tasks::{has_writable_mount, holds_data};
 use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
 use crate::task_failures::FailureTracker;
-use crate::volume_data::records::pins;
 
 /// Whether the task is replaced because of its node's Engine.
 ///
@@ -23,8 +23,7 @@ pub fn must_move(state: &ClusterState, task: &Task) -> bool {
         policy.is_none_or(|policy| policy.condition() != RestartCondition::None)
             && task.job_iteration.is_none()
             && !task.preassigned
-            && !pins::is_pinned(state, task)
-            && (task.status.state < TaskState::Starting || !has_writable_mount(task))
+            && !holds_data(state, task)
     };
     // On a drained node, the rules of the drain apply.
     let is_drained = |node: &Node| node.spec.availability() == Availability::Drain;
@@ -34,12 +33,11 @@ pub fn must_move(state: &ClusterState, task: &Task) -> bool {
 /// Whether an update must keep the task for now: its node cannot start a successor, and no other node can
 /// take one.
 pub fn blocks_update(state: &ClusterState, service: &Service, task: &Task) -> bool {
-    if !state
-        .nodes
-        .get(&task.node_id)
-        .is_some_and(|node| node.is_engine_lost())
-    {
-        return false;
+    match state.outage(&task.node_id) {
+        Outage::None => return false,
+        // Nothing could stop the task, so its successor would wait.
+        Outage::Total => return true,
+        _ => {}
     }
     let new = Task {
         spec: service.spec.task.clone(),
@@ -51,7 +49,7 @@ pub fn blocks_update(state: &ClusterState, service: &Service, task: &Task) -> bo
     let filters = TaskFilters::new(state, &new, &failures);
     let mut others = state
         .ready_nodes()
-        .filter(|node| !node.is_engine_lost())
+        .filter(|node| node.outage() == Outage::None)
         .filter_map(|node| NodeInfo::new(state, &node.id));
     filters.pinned_node(&new) == Some(&task.node_id) || !others.any(|info| filters.fits(&info).is_ok())
 }
@@ -66,16 +64,9 @@ pub fn may_overlap(state: &ClusterState, task: &Task) -> bool {
 /// probably a common one, and moving tasks would overload the remaining nodes.
 fn node_without_engine<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a Node> {
     let node = state.nodes.get(&task.node_id)?;
-    if !node.lacks_engine || node.state() == NodeState::Down {
+    if node.outage() != Outage::Prolonged {
         return None;
     }
     let count = |wanted| state.nodes.values().filter(|node| node.state() == wanted).count();
     (count(NodeState::Unknown) <= count(NodeState::Ready)).then_some(&**node)
-}
-
-fn has_writable_mount(task: &Task) -> bool {
-    let mut mounts = task.spec.container.mounts.iter();
-    mounts.any(|mount| {
-        !mount.read_only && mount.kind() != MountKind::Tmpfs && !docker_socket::is_socket(&mount.source)
-    })
 }

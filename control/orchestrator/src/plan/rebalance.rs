@@ -45,7 +45,7 @@ pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failure
             .copied()
             .filter(|t| should_run(t))
             .collect();
-        tasks.retain(|task| directory_pins::find(round.state, task).is_none());
+        tasks.retain(|task| directory_pins::find(round.state, task).is_none() && !round.state.is_kept(task));
         let Some(first) = tasks.first() else { continue };
         let filters = TaskFilters::new(round.state, first, &failures);
         let crowded = crowded_node(&filters, &nodes);

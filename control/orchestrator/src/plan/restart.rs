@@ -28,7 +28,8 @@ pub enum ReplaceReason {
 
 /// Returns the reason why the task must be replaced, or `None` if the task can stay.
 pub fn replace_reason(round: &Round, task: &Task) -> Option<ReplaceReason> {
-    if !task.node_id.is_empty() && is_lost(round.node(task)) || is_stopped_by_node(task) {
+    let must_leave = !task.node_id.is_empty() && is_lost(round.node(task)) && !round.state.is_kept(task);
+    if must_leave || is_stopped_by_node(task) {
         return Some(ReplaceReason::NodeLost);
     }
     if has_ended(task) || is_evicted(task) {
@@ -121,12 +122,12 @@ pub fn delayed_until(round: &Round, slot: &[&Task], task: &Task, reason: Replace
     pending_delay(round, slot, task).filter(|_| was_waiting)
 }
 
-/// Whether an old task of the slot may still be running on a reachable node. A new task must wait until the
+/// Whether an old task of the slot may still be running, and is not lost. A new task must wait until the
 /// old task has stopped.
 pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
     slot.iter()
         .filter(|t| !should_run(t) && !has_ended(t) && is_assigned(t))
-        .any(|t| round.state.may_run(&t.node_id) && !engine_outage::may_overlap(round.state, t))
+        .any(|t| !round.state.is_task_lost(t) && !engine_outage::may_overlap(round.state, t))
 }
 
 /// Starts each READY task once its restart delay is over and its predecessor has stopped. The task's desired

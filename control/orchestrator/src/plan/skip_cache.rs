@@ -116,7 +116,7 @@ impl SkipCache {
             for node in state
                 .nodes
                 .values()
-                .filter(|node| node.lacks_engine || node.is_engine_lost())
+                .filter(|node| (Outage::Brief..Outage::Total).contains(&node.outage()))
             {
                 services.extend(state.tasks.by(By::Node, &node.id).map(|task| &task.service_id));
             }

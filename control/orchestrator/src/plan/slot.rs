@@ -157,7 +157,7 @@ pub fn replace<'a>(
         return;
     }
     let not_before = restart::start_not_before(round, task, reason);
-    let stops_first = !has_ended(task) && round.state.may_run(&task.node_id);
+    let stops_first = !has_ended(task) && !round.state.is_task_lost(task);
     let waits = not_before.is_some() || stops_first || restart::is_blocked(round, slot);
     round.create(CreateTask {
         start_not_before: not_before,

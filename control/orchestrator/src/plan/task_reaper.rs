@@ -107,8 +107,9 @@ fn prune_history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], retain: usize
 }
 
 fn orphan_lost_tasks<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
+    let state = round.state;
     let tasks = services.slots().flat_map(|(_, slot)| slot);
-    for task in tasks.filter(|t| !has_ended(t) && !should_run(t)) {
+    for task in tasks.filter(|t| !has_ended(t) && !should_run(t) && !state.is_kept(t)) {
         let Some(node) = round.node(task).filter(|n| n.state() == NodeState::Down) else {
             continue;
         };

@@ -65,7 +65,7 @@ fn sources(world: &World, node_id: &str) -> Vec<VolumeSource> {
         .collect()
 }
 
-fn choose(world: &mut World, name: &str, choice: Choice) -> Option<Rejection> {
+pub fn choose(world: &mut World, name: &str, choice: Choice) -> Option<Rejection> {
     let change = data_choice::change(&world.state, &record(world, name), choice, "id".to_string());
     world.apply(change.unwrap()).rejection
 }

@@ -100,7 +100,7 @@ fn faults(world: &World) -> String {
     found.map(|fault| format!("{:?}\n", fault.finding)).collect()
 }
 
-fn fail_over(world: &mut World) {
+pub fn fail_over(world: &mut World) {
     let of = failover::propose(&world.state, &"n1".into(), &["data".to_string()]).unwrap();
     accept(
         world,

@@ -3,10 +3,12 @@
 //! IPs.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::{Duration, Instant};
 
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, MESH, RESOLVER, node_address, uplink_mac};
+use crate::netns::NetNs;
 use crate::packets::{ACK, Frame, ICMP, RST, SYN, TCP, UDP};
 use crate::workloads::{APP, INGRESS, published};
 
@@ -581,6 +583,45 @@ fn only_the_echo_of_another_node_is_sent_back() {
     assert_eq!(send(|frame| frame.source = CLIENT).verdict, Verdict::Pass);
     assert_eq!(send(|frame| frame.source_port = 7946).verdict, Verdict::Pass);
     assert_eq!(send(|frame| frame.payload[0] = 0).verdict, Verdict::Pass);
+}
+
+#[test]
+fn the_echo_for_a_task_is_sent_back_until_its_namespace_ends() {
+    const KEY: u32 = 0x0102_0304;
+    let mut lab = lab();
+    let node = &mut lab.nodes[0];
+    let task = NetNs::new(format!("{}-task", node.space.name));
+    let datapath = node.datapath.as_mut().expect("open");
+    task.run(|| datapath.add_task(KEY)).expect("add the task");
+    // The next agent of the same build finds the entry.
+    drop(node.datapath.take());
+    node.open();
+    assert!(node.with(|d| d.has_task(KEY)).expect("read the map"));
+    let mut is_reflected = |source, key: u32| {
+        let frame = Frame {
+            payload: [&TASK_ECHO_MAGIC[..], &key.to_be_bytes(), b"anything"].concat(),
+            source,
+            ..client_frame(node_address(1), UDP, 7946)
+        };
+        let packet = TestPacket {
+            bytes: &frame.bytes(),
+            ifindex: node.uplink,
+            segment_size: 0,
+            repeat: 1,
+        };
+        let outcome = node.with(|d| d.test_run(Program::Uplink, &packet));
+        outcome.expect("run").verdict != Verdict::Pass
+    };
+    assert!(is_reflected(node_address(2), KEY));
+    assert!(!is_reflected(node_address(2), KEY + 1));
+    assert!(!is_reflected(CLIENT, KEY));
+    drop(task);
+    // The kernel removes a namespace in the background.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while is_reflected(node_address(2), KEY) {
+        assert!(Instant::now() < deadline, "the entry outlives the namespace");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 /// Probes between nodes pass. Those that test a foreign source address are also recorded for user space.

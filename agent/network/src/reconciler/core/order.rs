@@ -41,6 +41,8 @@ pub enum Input {
     Assignments,
     /// This node's tasks that have ended.
     EndedTasks,
+    /// The processes of this node's tasks that have a mount.
+    TaskProcesses,
     /// The liveness and the ended tasks of all nodes.
     Health,
     TunnelAddresses,
@@ -122,6 +124,7 @@ pub enum Step {
     Gateway,
     Leases,
     Probes,
+    TaskDevices,
     Zones,
     Firewall,
 }
@@ -217,6 +220,9 @@ pub const STEPS: &[StepSpec] = &[
     // Does not need `Maps`: a node with old keys or peers would count as dead although its tasks still work.
     step(Step::Probes, "the probes")
         .reads(&[Assignments, EndedTasks, Leases]),
+    // After `Maps`, which loads the programs again at the end of an upgrade.
+    step(Step::TaskDevices, "the list of running tasks in the data plane")
+        .reads(&[TaskProcesses, Programs, Timer]),
     // The steps that run `nft` come last, because it is slow on a busy machine.
     step(Step::Zones, "the DNS server for the swarm's zones")
         .reads(&[Assignments, Health, Uplinks, FirewallLoss, NftEvent, Timer]),

@@ -203,6 +203,7 @@ impl Steps for NetworkReconciler {
             .insert(health.self_index, desired.ended_tasks.as_ref().clone());
         values.health.set(health, changed);
         values.ended_tasks.set(desired.ended_tasks, changed);
+        values.task_processes.set(desired.task_processes, changed);
         let tunnel_addresses = sources.tunnel.borrow_and_update().addresses.clone();
         values.tunnel_addresses.set(tunnel_addresses, changed);
         let is_dsr_allowed = sources.dsr.borrow_and_update().is_allowed;

@@ -15,6 +15,7 @@ use crate::access::core::deny_list::{DenyRules, DenyTable};
 use crate::core::ports::published_ports;
 use crate::core::problems::{Problem, port_advice};
 use crate::datapath::core::tables;
+use crate::datapath::io::task_devices;
 use crate::dns::core::own_addresses;
 use crate::dns::io::host_settings;
 use crate::firewall::core::docker_user;
@@ -63,6 +64,7 @@ impl NetworkReconciler {
             Step::Gateway => self.gateway(run),
             Step::Leases => self.leases(run),
             Step::Probes => self.probes(run),
+            Step::TaskDevices => self.task_devices(run)?,
             Step::Zones => self.zones(run).await?,
             Step::Firewall => self.firewall(run).await?,
         }
@@ -379,6 +381,14 @@ impl NetworkReconciler {
             self.values.ended_tasks.read(run),
         );
         publish(&self.sinks.probe_input, Arc::new(spec));
+    }
+
+    fn task_devices(&mut self, run: &StepRun) -> StepResult {
+        let processes = self.values.task_processes.read(run);
+        Ok(task_devices::sync(
+            self.features.data_plane.datapath(),
+            processes,
+        )?)
     }
 
     async fn zones(&mut self, run: &mut StepRun) -> StepResult {

@@ -31,6 +31,7 @@ use crate::reconciler::core::step_run::{StepRun, Value};
 pub struct Values {
     pub assignments: Value<Arc<Assignments>>,
     pub ended_tasks: Value<Arc<BTreeSet<u64>>>,
+    pub task_processes: Value<Arc<BTreeMap<u32, i64>>>,
     pub health: Value<NodeHealth>,
     pub tunnel_addresses: Value<Arc<BTreeMap<u32, Vec<Ipv4Addr>>>>,
     pub docker_user: Value<DockerUser>,
@@ -73,6 +74,7 @@ impl Values {
         Self {
             assignments: empty(Input::Assignments),
             ended_tasks: empty(Input::EndedTasks),
+            task_processes: empty(Input::TaskProcesses),
             health: empty(Input::Health),
             tunnel_addresses: empty(Input::TunnelAddresses),
             docker_user: Value::new(Input::DockerUser, docker_user),

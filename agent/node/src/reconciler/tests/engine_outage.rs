@@ -73,7 +73,7 @@ fn current(node: &Node) -> TaskStatus {
 #[tokio::test(start_paused = true)]
 async fn the_outage_is_reported_after_a_minute_and_the_task_keeps_running() {
     let (node, mut process) = hang_with("true").await;
-    let lacks_engine = || node.channels.self_report.borrow().lacks_engine;
+    let lacks_engine = || node.channels.self_report.borrow().outage == Outage::Prolonged;
     sleep(REPLACE_AFTER).await;
     assert!(!lacks_engine());
     sleep(DETECTION_TIME + SETTLE_TIME).await;
@@ -218,7 +218,7 @@ async fn an_engine_whose_containerd_hangs_counts_as_lost() {
     node.engine.script().held.insert("GET /version".to_string());
     node.assign("starting", Assigned, Some(Fault::StartHangs));
     sleep(REPLACE_AFTER * 3).await;
-    assert!(node.channels.self_report.borrow().lacks_engine);
+    assert_eq!(node.channels.self_report.borrow().outage, Outage::Prolonged);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Decides which nodes get a task of a service with `--mode global`. Global jobs are planned in `jobs.rs`.
 //!
-//! A node that is drained or down loses its task. A paused node keeps its task but gets no new one. In Swarm:
+//! A node that is drained or down loses its task, unless the leader keeps it. A paused node keeps its task but gets no new one. In Swarm:
 //! swarmkit manager/orchestrator/global/global.go.
 
 use std::collections::BTreeMap;
@@ -20,6 +20,7 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
     for (key, slot) in slots {
         match key {
             SlotKey::Node(id) if nodes.contains_key(id) => {}
+            _ if slot.iter().any(|task| round.state.is_kept(task)) => {}
             SlotKey::Node(id) if round.state.nodes.contains_key(*id) => shut_down(round, slot),
             // The node was removed from the swarm, so its tasks are removed too.
             _ => remove(round, slot),

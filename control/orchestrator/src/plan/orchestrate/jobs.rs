@@ -176,7 +176,7 @@ pub fn reconcile_global<'a>(
             continue;
         }
         let slot = current_run_tasks(round, job_run, slot);
-        if restart::is_lost(Some(node)) {
+        if restart::is_lost(Some(node)) && !slot.iter().any(|task| round.state.is_kept(task)) {
             shut_down(round, &slot);
             let state = slot_state(round, service, &slot);
             if !matches!(state, JobSlotState::Completed) {

@@ -20,7 +20,7 @@ use crate::volume_data::local_volumes::is_live;
 /// failed update, so that another slot is pending now.
 pub fn had_no_node(round: &Round, service: &Service, slot: &[&Task], task: &Task) -> bool {
     let mut older = slot.iter().rev().skip_while(|t| t.id != task.id).skip(1);
-    let may_run = |old: &&Task| is_live(old) && round.state.may_run(&old.node_id);
+    let may_run = |old: &&Task| is_live(old) && !round.state.is_task_lost(old);
     !older.clone().any(may_run)
         && older
             .next()

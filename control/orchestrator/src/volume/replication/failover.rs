@@ -114,25 +114,31 @@ fn replacement_advice(state: &ClusterState, node_id: &NodeId) -> Option<Advice> 
     })
 }
 
+/// Returns `advice` for a node that is down, unless the node may be a locked manager. That sends nothing, so
+/// it looks like a node without an agent.
+pub fn unless_locked(state: &ClusterState, node_id: &NodeId, advice: Advice) -> Advice {
+    let has_autolock = state
+        .cluster
+        .as_ref()
+        .is_some_and(|one| !one.unlock_key.is_empty());
+    let is_manager = state.nodes.get(node_id).is_some_and(|node| node.raft_id != 0);
+    if !has_autolock || !is_manager {
+        return advice;
+    }
+    let name = candidates::node_reference(state, node_id);
+    Advice::new(
+        format!("start {name} again. A manager that has restarted waits for its key; run this there"),
+        "docker swarm unlock",
+    )
+}
+
 /// Returns advice for users on how to recover while a node is down.
 pub fn recovery_advice(state: &ClusterState, node_id: &NodeId) -> Advice {
     let name = candidates::node_reference(state, node_id);
     if let Some(advice) = rejoin_advice(state, node_id, quote) {
         return advice;
     }
-    // A locked manager sends nothing, so it looks like a host that is off.
-    let has_autolock = state
-        .cluster
-        .as_ref()
-        .is_some_and(|one| !one.unlock_key.is_empty());
-    let is_manager = state.nodes.get(node_id).is_some_and(|node| node.raft_id != 0);
-    let unless_locked = |advice| match has_autolock && is_manager {
-        true => Advice::new(
-            format!("start {name} again. A manager that has restarted waits for its key; run this there"),
-            "docker swarm unlock",
-        ),
-        false => advice,
-    };
+    let unless_locked = |advice| unless_locked(state, node_id, advice);
     let mut replications = needed_standbys(state, node_id).peekable();
     if let Some(first) = replications.peek().copied() {
         let is_stuck = replications.all(|replication| propose(state, node_id, &replication.volumes).is_err());

@@ -1,13 +1,14 @@
-//! Sends other nodes' echo packets back to them. The reply shows that this node's data plane works even while
-//! its agent is down. `ingress/failover/src/io/echo.rs` sends the packets.
+//! Sends other nodes' echo packets back to them. A reply shows that this node's data plane works, or that one
+//! of its tasks runs, even while its agent is down. `echo.rs` and `task_echo.rs` in `ingress/failover/src/io/`
+//! send the packets.
 
-use skep_ebpf_common::{DropReason, ECHO_PAYLOAD};
+use skep_ebpf_common::{DropReason, ECHO_PAYLOAD, TASK_ECHO_LENGTH, TASK_ECHO_MAGIC};
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
-use crate::maps::{PEERS, ReadMap, probe_port_be};
+use crate::maps::{PEERS, ReadMap, TASK_DEVICES, probe_port_be};
 use crate::reject::swap_macs;
 use crate::skb::Skb;
 use crate::transmit::out_of;
@@ -22,7 +23,22 @@ pub fn is_candidate<A: Family>(headers: &Headers<A>) -> bool {
         && headers.form == FORM_UNFRAGMENTED
         && headers.tuple.destination_port_be == probe_port_be()
         && headers.tuple.source_port_be != probe_port_be()
-        && usize::from(headers.length) == A::HEADER + UDP_HEADER + ECHO_PAYLOAD.len()
+        && (usize::from(headers.length) == A::HEADER + UDP_HEADER + ECHO_PAYLOAD.len()
+            || usize::from(headers.length) == A::HEADER + UDP_HEADER + TASK_ECHO_LENGTH)
+}
+
+#[inline(always)]
+fn needs_reply(skb: &Skb, payload: usize) -> bool {
+    // The verifier refuses a match on the `Result`, because it reads the bytes that an error leaves undefined.
+    let word = |offset| skb.load::<4>(offset).unwrap_or_default();
+    match word(payload) {
+        ECHO_PAYLOAD => true,
+        TASK_ECHO_MAGIC => {
+            let key = u32::from_be_bytes(word(payload + TASK_ECHO_MAGIC.len()));
+            TASK_DEVICES.get_ifindex(key).is_some()
+        }
+        _ => false,
+    }
 }
 
 /// Sends the packet back if it is an echo packet from another node. Swapping addresses and ports changes no
@@ -31,10 +47,7 @@ pub fn is_candidate<A: Family>(headers: &Headers<A>) -> bool {
 pub fn reflect<A: Family>(skb: &mut Skb, headers: &Headers<A>) -> Verdict {
     let udp = L3 + A::HEADER;
     let is_from_node = PEERS.read(headers.source_be.address()).is_some();
-    let is_echo = skb
-        .load::<4>(udp + UDP_HEADER)
-        .is_ok_and(|payload| payload == ECHO_PAYLOAD);
-    if !is_from_node || !is_echo {
+    if !is_from_node || !needs_reply(skb, udp + UDP_HEADER) {
         return Verdict::PASS;
     }
     let [s0, s1] = headers.tuple.source_port_be.to_ne_bytes();

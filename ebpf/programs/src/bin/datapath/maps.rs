@@ -6,7 +6,9 @@ use aya_ebpf::Global;
 use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::btf_maps::SkStorage;
 use aya_ebpf::macros::{btf_map, map};
-use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramArray, Queue, RingBuf};
+use aya_ebpf::maps::{
+    Array, DevMapHash, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramArray, Queue, RingBuf,
+};
 use skep_ebpf_common::map_spec::{Capacity, MapSpec};
 use skep_ebpf_common::*;
 use skep_ebpf_programs::flood_detection::{Handshakes, RecentSyns, UdpQuota, VerifiedClient};

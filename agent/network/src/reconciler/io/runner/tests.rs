@@ -173,7 +173,7 @@ fn effects(failed: Step) -> (&'static [Step], bool, bool) {
         FloatingIps => (&[Leases], true, true),
         EndedTasks | NameServers | Veths | MeshRoutes | Uplinks | HostPorts | MeshPorts | MeshIpv6
         | EgressIpv6 | Bridges | PolicyRouting | PortForwarding | Ipsec | Gateway | Leases | Probes
-        | Zones => (&[], true, true),
+        | TaskDevices | Zones => (&[], true, true),
     }
 }
 
@@ -253,6 +253,7 @@ async fn the_timer_checks_for_drift() {
             PortForwarding,
             Ipsec,
             Maps,
+            TaskDevices,
             Zones,
             Firewall
         ]
