@@ -23,6 +23,7 @@ pub mod cron;
 pub mod dashboard;
 mod direct_paths;
 pub mod dns;
+pub mod drain;
 mod experimental;
 pub mod explain;
 pub mod floating_ip;
@@ -164,6 +165,8 @@ pub enum Command {
         #[command(subcommand)]
         command: swarm::SwarmCommand,
     },
+    /// Drain a node, and wait until its tasks run elsewhere
+    Drain(drain::Options),
     /// Save the swarm's state (not its volumes) to an encrypted file
     Backup(backup::Options),
     /// Restore a swarm from a backup, with this host as its only manager

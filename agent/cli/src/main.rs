@@ -14,9 +14,9 @@ use skep_process::lifecycle::{
 use skep_process::{installed, logging};
 
 use crate::commands::{
-    Command, alert, backup, config, cron, dashboard, dns, explain, floating_ip, flows, gateway, ingress,
-    json, licences, man_pages, metrics, migrate, net, network_test, parse, port_forward, ps, restore,
-    secret_versions, silence, socket_switch, stack, stats, status, swarm, upgrade, version, volume,
+    Command, alert, backup, config, cron, dashboard, dns, drain, explain, floating_ip, flows, gateway,
+    ingress, json, licences, man_pages, metrics, migrate, net, network_test, parse, port_forward, ps,
+    restore, secret_versions, silence, socket_switch, stack, stats, status, swarm, upgrade, version, volume,
 };
 
 /// The allocator is mimalloc, because the C library's allocator took a quarter of a busy leader's CPU time.
@@ -87,6 +87,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Stack { command } => runtime.block_on(stack::run(command)),
         Command::Upgrade { command } => runtime.block_on(upgrade::run(command)),
         Command::Gateway { command } => runtime.block_on(gateway::run(command)),
+        Command::Drain(options) => runtime.block_on(drain::run(&options)),
         Command::Explain(options) => runtime.block_on(explain::run(&options)),
         Command::Cron { command } => runtime.block_on(cron::run(command)),
         Command::Secret { command } => runtime.block_on(secret_versions::run(command)),

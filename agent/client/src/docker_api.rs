@@ -83,6 +83,9 @@ pub struct TaskStatus {
     pub err: String,
     /// See [`skep_model::ErrorReason::StillUnhealthy`].
     pub skep_still_unhealthy: bool,
+    /// The task can run only on this node, which is drained.
+    #[serde(rename = "SkepDrainedNodeID")]
+    pub skep_drained_node_id: NodeId,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -74,6 +74,7 @@ mod subnet_cache;
 pub mod swarm_summary;
 pub mod task_diff;
 pub mod task_failures;
+pub mod tied_tasks;
 pub mod trusted_roots;
 pub mod unmigrated_nodes;
 pub mod update_settings;

@@ -28,6 +28,10 @@ pub const TESTS: &[Test<Fixture>] = &[
         tasks_leave_a_node_that_no_longer_fits,
     ),
     slow("binpack_fills_a_node_up", binpack_fills_a_node_up),
+    slow(
+        "drain_waits_until_the_tasks_have_moved",
+        drain_waits_until_the_tasks_have_moved,
+    ),
     slow("service_is_rebalanced", service_is_rebalanced),
     slow(
         "task_stays_with_its_data_or_reports_why",
@@ -248,6 +252,35 @@ fn binpack_fills_a_node_up(fixture: &Fixture) -> Result<()> {
     ])?;
     ensure!(error.contains("expected spread or binpack"), "{error}");
     fixture.remove(&["packed"])
+}
+
+fn drain_waits_until_the_tasks_have_moved(fixture: &Fixture) -> Result<()> {
+    let (name, node) = (fixture.node(3).name(), on_node(fixture, 3));
+    let slow_start = ["--health-cmd=true", "--health-interval=3s", "--replicas=3"];
+    fixture.create("moving", &slow_start, "3/3")?;
+    fixture.create("tied", &["--constraint", &node], "1/1")?;
+    let drain = |timeout| {
+        fixture
+            .node(1)
+            .skep_output(&["drain", name, "--timeout", timeout])
+    };
+    let result = (|| {
+        let early = drain("1s")?;
+        ensure!(
+            early.code == 1 && early.stderr.contains("have not moved in time"),
+            "{early}"
+        );
+        let output = drain("5m")?.ok()?;
+        let replicas = swarm::replicas(fixture.node(1), "moving")?;
+        let left = fixture
+            .node(3)
+            .docker_ok(&["ps", "--quiet", "--filter=label=com.docker.swarm.task"])?;
+        ensure!(replicas == "3/3" && left.is_empty(), "{replicas}, {left}");
+        ensure!(output.contains("tied.1 is stopped until"), "{output}");
+        Ok(())
+    })();
+    fixture.docker(&["node", "update", "--availability=active", name])?;
+    result.and(fixture.remove(&["moving", "tied"]))
 }
 
 /// A drained node stands in for a node that has not joined yet.

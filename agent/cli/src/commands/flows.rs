@@ -66,7 +66,7 @@ enum Verdict {
     Audited,
 }
 
-fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     let nanos = skep_model::duration::parse(text).and_then(|nanos| u64::try_from(nanos).ok());
     let nanos = nanos
         .filter(|nanos| *nanos > 0)

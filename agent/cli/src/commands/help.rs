@@ -15,7 +15,10 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
     ),
     ("Services and data", &["stack", "secret", "cron", "volume"]),
     ("Monitoring", &["metrics", "alert", "silence"]),
-    ("Swarm", &["swarm", "backup", "restore", "upgrade", "migrate"]),
+    (
+        "Swarm",
+        &["swarm", "drain", "backup", "restore", "upgrade", "migrate"],
+    ),
     (
         "This host",
         &[

@@ -3,9 +3,11 @@
 
 use serde::Serialize;
 use skep_model::{
-    ErrorReason, GenericResource, NodeId, PortConfig, ServiceId, StringEnum, TaskSpec, TaskState,
+    Availability, ErrorReason, GenericResource, NodeId, PortConfig, ServiceId, StringEnum, TaskSpec,
+    TaskState,
 };
 use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::tied_tasks::awaited_node;
 
 use super::network::SwarmNetwork;
 use super::{Labels, MetaDto, VersionDto, addresses, format_time, is_empty};
@@ -50,6 +52,9 @@ struct TaskStatus {
     /// For `skep stack deploy`. Swarm has no such state, so its clients see no other difference.
     #[serde(skip_serializing_if = "is_empty")]
     skep_still_unhealthy: bool,
+    /// For `skep drain`: the task can run only on this node, which is drained.
+    #[serde(rename = "SkepDrainedNodeID", skip_serializing_if = "Option::is_none")]
+    skep_drained_node_id: Option<NodeId>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -96,6 +101,12 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
             addresses: attachment.addresses.iter().map(ToString::to_string).collect(),
         })
     });
+    let is_drained = |id: &&NodeId| {
+        state
+            .nodes
+            .get(*id)
+            .is_some_and(|node| node.spec.availability() == Availability::Drain)
+    };
     TaskDto {
         id: task.id.to_string(),
         meta: MetaDto::from(&task.meta),
@@ -118,6 +129,7 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
                 ports: task.status.ports.clone(),
             },
             skep_still_unhealthy: task.status.reason == ErrorReason::StillUnhealthy,
+            skep_drained_node_id: awaited_node(state, task).filter(is_drained).cloned(),
         },
         desired_state: task.desired_state().as_str(),
         networks_attachments: attachments.collect(),
