@@ -3,7 +3,7 @@
 //! IPs.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use skep_ebpf_loader::*;
 
@@ -617,11 +617,11 @@ fn the_echo_for_a_task_is_sent_back_until_its_namespace_ends() {
     assert!(!is_reflected(CLIENT, KEY));
     drop(task);
     // The kernel removes a namespace in the background.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while is_reflected(node_address(2), KEY) {
-        assert!(Instant::now() < deadline, "the entry outlives the namespace");
+    let is_removed = (0..3000).any(|_| {
         std::thread::sleep(Duration::from_millis(20));
-    }
+        !is_reflected(node_address(2), KEY)
+    });
+    assert!(is_removed, "the entry outlives the namespace");
 }
 
 /// Probes between nodes pass. Those that test a foreign source address are also recorded for user space.
