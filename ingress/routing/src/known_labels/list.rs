@@ -216,7 +216,7 @@ pub const LABELS: &[Label] = &[
     label("skep.gateway.access-log", Yes, "json", "On the gateway. `json` or `off`"),
     label("skep.gateway.acme", Yes, "staging", "On the gateway. Where certificates are ordered: `true`, `staging`, `false`, or the address of a server's directory"),
     label("skep.gateway.acme-ca", Yes, "company-ca", "On the gateway. A config with the root certificate of that server"),
-    label("skep.gateway.email", Yes, "ops@example.com", "On the gateway. Where that server sends its warnings"),
+    label("skep.gateway.email", Yes, "ops@example.com", "On the gateway. The contact address of the account there"),
     label("skep.gateway.wildcards", Yes, "*.example.com", "On the gateway. The wildcard certificates to order. They need a DNS challenge"),
     label("port", V1, "", ""),
     label("protocol", V1, "", ""),
