@@ -1,9 +1,9 @@
 //! Decides which tasks stay on a node whose agent is away while its host runs.
 //!
-//! Such a node goes down like a dead one, but its containers run on. Giving up a pinned task would only cut it
-//! off, because no other node can take it. Replacing a task on a shared file system would start a second writer.
-//! So the leader asks the node's data plane for these tasks, and commits those that run as
-//! [`Node::kept_tasks`], before the node is down. The planners then leave them alone.
+//! A node without its agent is marked as down, but its containers keep running. Replacing a pinned task would only
+//! cut it off, because no other node can take it. Replacing a task on a shared file system would start a second
+//! writer. The leader therefore probes both kinds of task through the node's data plane. Before the node is down, it
+//! commits the tasks that reply as [`Node::kept_tasks`]. The planners do not replace a kept task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -54,8 +54,8 @@ fn candidates<'a>(state: &'a ClusterState, node: &'a Node) -> impl Iterator<Item
     })
 }
 
-/// What the leader has learned in its term. Times are durations since a fixed moment, and `period` is the time
-/// between two heartbeats.
+/// The silent agents and the tasks' last replies, for one term of the leader. Times are durations since a fixed
+/// moment, and `period` is the time between two heartbeats.
 #[derive(Debug, Default)]
 pub struct Tracker {
     /// Since when each agent is silent, by node index.

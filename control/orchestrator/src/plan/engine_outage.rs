@@ -35,7 +35,7 @@ pub fn must_move(state: &ClusterState, task: &Task) -> bool {
 pub fn blocks_update(state: &ClusterState, service: &Service, task: &Task) -> bool {
     match state.outage(&task.node_id) {
         Outage::None => return false,
-        // Nothing could stop the task, so its successor would wait.
+        // A node that is down cannot stop the old task, so the new task could never start.
         Outage::Total => return true,
         _ => {}
     }

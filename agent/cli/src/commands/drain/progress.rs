@@ -18,7 +18,7 @@ pub struct Drain {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// What has yet to happen, such as "web.1 to stop".
+    /// The stops and starts that the drain waits for, such as "web.1 to stop".
     pub waiting: Vec<String>,
     /// The names of the tasks that no other node can take.
     pub staying: Vec<String>,

@@ -56,7 +56,7 @@ impl Proxy {
     }
 
     /// Serves `address` until the returned handle is dropped. Continues with the sockets that the previous agent
-    /// has kept. If there are none, `bind` must return a non-blocking socket.
+    /// has kept. Without a kept listener, it calls `bind`, which must return a non-blocking socket.
     ///
     /// # Errors
     /// When the socket cannot be bound or configured, or the runtime cannot register it.

@@ -21,7 +21,7 @@ const ALIAS_TIMEOUT: Duration = Duration::from_secs(20);
 /// host reaches it (`bridges/core/gwbridge.rs`).
 pub type Aliases = BTreeMap<Ipv4Addr, Ipv4Addr>;
 
-/// What the tasks of one listening socket share.
+/// The destination and the limits that all connections of one listening socket share.
 #[derive(Clone)]
 pub struct Target {
     pub aliases: watch::Receiver<Aliases>,
