@@ -32,7 +32,8 @@ pub fn take(node_id: &NodeId) -> Result<Option<UnlockKey>, KeyError> {
     });
     own.unlink_keyring_id(KeyRingIdentifier::User)?;
     match taken {
-        Err(KeyError::KeyDoesNotExist | KeyError::KeyExpired) => Ok(None),
+        // A search reports a deleted key as revoked, until the kernel's garbage collector has unlinked it.
+        Err(KeyError::KeyDoesNotExist | KeyError::KeyExpired | KeyError::KeyRevoked) => Ok(None),
         taken => taken,
     }
 }
