@@ -169,7 +169,7 @@ impl Network {
             };
             Some((task.id.clone(), target))
         });
-        task_echo::ask(self.data_path_address, targets.collect(), timeout).await
+        task_echo::probe(self.data_path_address, targets.collect(), timeout).await
     }
 
     /// Whether this node is cut off from all other nodes. That is the case if each of them is marked as dead

@@ -66,7 +66,7 @@ pub struct Tracker {
 impl Tracker {
     /// Returns the tasks to ask for. `silent` has the indexes of the nodes whose kernel responds, but whose agent
     /// does not. An agent that only restarts is back before its tasks are asked for.
-    pub fn tasks_to_ask<'a>(
+    pub fn tasks_to_probe<'a>(
         &mut self,
         state: &'a ClusterState,
         silent: &BTreeSet<u32>,

@@ -31,7 +31,7 @@ async fn track(manager: Arc<Manager>, mut networks: NetworkChannel) {
         let period = heartbeat_period(&state);
         let interval = period / ROUNDS_PER_PERIOD;
         let next_round = Instant::now() + interval;
-        let tasks = tracker.tasks_to_ask(&state, &silent.unwrap_or_default(), period, start.elapsed());
+        let tasks = tracker.tasks_to_probe(&state, &silent.unwrap_or_default(), period, start.elapsed());
         let running = match network.filter(|_| !tasks.is_empty()) {
             Some(network) => network.running_tasks(&tasks, interval).await,
             None => Ok(Vec::new()),

@@ -65,7 +65,7 @@ impl Leader {
             let state = self.world.state.clone();
             let node = state.nodes.get("n1").filter(|_| self.is_silent);
             let silent = BTreeSet::from_iter(node.map(|node| node.index));
-            let asked = self.tracker.tasks_to_ask(&state, &silent, PERIOD, self.now);
+            let asked = self.tracker.tasks_to_probe(&state, &silent, PERIOD, self.now);
             let running = asked
                 .iter()
                 .filter(|_| self.do_tasks_reply)

@@ -25,7 +25,7 @@ pub struct Target {
 ///
 /// # Errors
 /// When the socket cannot be opened or read. A failed send counts as a lost packet.
-pub async fn ask<T>(source: IpAddr, tasks: Vec<(T, Target)>, timeout: Duration) -> io::Result<Vec<T>> {
+pub async fn probe<T>(source: IpAddr, tasks: Vec<(T, Target)>, timeout: Duration) -> io::Result<Vec<T>> {
     let socket = UdpSocket::bind((source, 0)).await?;
     let deadline = Instant::now() + timeout;
     // The nonce keeps other hosts from replying for a dead one.
@@ -88,7 +88,7 @@ mod tests {
                 sender.send_to(&packet, from).await.unwrap();
             }
         };
-        let (running, ()) = tokio::join!(ask(node.ip(), tasks, Duration::from_secs(1)), reply);
+        let (running, ()) = tokio::join!(probe(node.ip(), tasks, Duration::from_secs(1)), reply);
         assert_eq!(running.unwrap(), [1]);
     }
 }
