@@ -13,6 +13,7 @@ pub mod gateway;
 mod goal;
 mod keep_awake;
 pub mod net;
+pub mod operations;
 mod report;
 pub mod scale;
 pub mod small;

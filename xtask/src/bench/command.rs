@@ -4,7 +4,7 @@
 use anyhow::Result;
 use clap::Subcommand;
 
-use super::{control, data, failover, gateway, net, scale, small};
+use super::{control, data, failover, gateway, net, operations, scale, small};
 
 #[derive(Subcommand)]
 pub enum Benchmark {
@@ -17,6 +17,8 @@ pub enum Benchmark {
     /// Compares the cost of container-to-container traffic with Docker's overlay, and with the kernel's
     /// bridge and VXLAN.
     Net(net::Options),
+    /// Compares the time of each operation that users call with Docker's socket, Swarm, Compose, restic and rsync.
+    Operations(operations::Options),
     /// Compares the downtime and the bytes sent in a volume move with two passes of rsync.
     Data(data::Options),
     /// Measures speed, CPU time, memory and traffic of three managers with up to thousands of simulated
@@ -33,6 +35,7 @@ impl Benchmark {
             Self::Control(options) => control::run(options),
             Self::Gateway(options) => gateway::run(options),
             Self::Net(options) => net::run(options),
+            Self::Operations(options) => operations::run(options),
             Self::Scale(options) => scale::run(options),
             Self::Small(options) => small::run(options),
             Self::Data(options) => data::run(options),

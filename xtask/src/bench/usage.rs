@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use skep_tests::runs::Process;
 
 /// `USER_HZ`, which is the same on all architectures that Skep runs on.
-const TICKS_PER_SECOND: f64 = 100.0;
+pub const TICKS_PER_SECOND: f64 = 100.0;
 
 fn read(process: Process, file: &str) -> Result<String> {
     let path = format!("/proc/{}/{file}", process.pid);

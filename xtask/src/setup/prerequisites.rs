@@ -224,6 +224,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
+        name: "musl",
+        reason: "a test looks up names with its resolver",
+        source: Source::Packages(&["musl-tools"]),
+        is_installed: || in_path("musl-gcc"),
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
         name: "restic",
         reason: "tests that backups of volumes can be read without Skep",
         source: Source::Packages(&["restic"]),
@@ -278,6 +285,20 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         reason: "a move of data is measured on both file systems, beside rsync",
         source: Source::Packages(&["rsync", "e2fsprogs", "xfsprogs"]),
         is_installed: || ["rsync", "mkfs.ext4", "mkfs.xfs"].into_iter().all(in_path),
+    },
+    Prerequisite {
+        purpose: Purpose::Benches,
+        name: "restic and curl",
+        reason: "backups are measured beside restic, and requests with curl",
+        source: Source::Packages(&["restic", "curl"]),
+        is_installed: || ["restic", "curl"].into_iter().all(in_path),
+    },
+    Prerequisite {
+        purpose: Purpose::Benches,
+        name: "Docker Compose, as a peer",
+        reason: "skep stack deploy is measured beside it",
+        source: Source::Custom("micromamba, a few seconds", install_compose),
+        is_installed: || has_compose() || !in_path("micromamba"),
     },
     Prerequisite {
         purpose: Purpose::Certificates,
