@@ -11,6 +11,9 @@ const KERNEL_NAME_LENGTH: usize = 15;
 pub enum Capacity {
     /// The same on every node. It is 0 for socket storage, which has no limit.
     Fixed(u32),
+    /// At most this many entries. The map starts smaller, and the loader replaces it when it is full. The
+    /// programs must not write to it.
+    Growing(u32),
     /// The entries of an LRU map. A node with many CPUs gets more.
     Lru(u32),
     /// The node's max number of established flows.

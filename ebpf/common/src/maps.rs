@@ -8,7 +8,7 @@ use crate::*;
 
 /// Calls a macro with the list of all maps. The names in the list must be in scope where the macro uses them.
 ///
-/// - `synced`: `NAME: type, capacity, field;`. These maps are pinned. Each sync makes a map equal to its
+/// - `synced`: `NAME: type, capacity, field;`. These maps are pinned, and grow. Each sync makes a map equal to its
 ///   field of the loader's `Contents`. A map must come before the maps that refer to it, because entries are
 ///   added in this order and removed in the reverse order.
 /// - `shared`: `NAME: type, Capacity, Pinning;`. These are the other maps whose entries user space knows.
@@ -63,7 +63,7 @@ macro_rules! with_maps {
                 TASK_DEVICES: DevMapHash, Fixed(4096), Unpinned;
                 ACTIVE_NODES: HashMap<Address, ActiveNodeValue>, Fixed(1024), Pinned;
                 LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue>, Fixed(4096), Pinned;
-                PUBLISHED: HashMap<PublishedKey, PublishedValue>, Fixed(MAX_PUBLISHED), Pinned;
+                PUBLISHED: HashMap<PublishedKey, PublishedValue>, Growing(MAX_PUBLISHED), Pinned;
                 /// The ports that have left `PUBLISHED`, and until when their tasks may still reply, in
                 /// seconds of CLOCK_MONOTONIC. See [`LAST_REPLY_TIME_S`].
                 WITHDRAWN_PORTS: LruHashMap<PublishedKey, u32>, Lru(2048), Inherited;
@@ -89,8 +89,8 @@ macro_rules! with_maps {
                 /// The recent broadcast and multicast datagrams of containers under network policy. See
                 /// `multicast_replies.rs`.
                 MULTICAST_QUERIES: LruHashMap<QueryKey, QueryValue>, Lru(2048), Inherited;
-                ROWS: Array<Row>, Fixed(MAX_ROWS), Pinned;
-                TASKS: Array<TaskValue>, Fixed(MAX_TASKS), Pinned;
+                ROWS: Array<Row>, Growing(MAX_ROWS), Pinned;
+                TASKS: Array<TaskValue>, Growing(MAX_TASKS), Pinned;
                 /// Established flows. Only user space evicts them. Entries are allocated on demand, because
                 /// most nodes have few flows.
                 FLOWS: HashMap<FlowKey, FlowValue>, Flows, Inherited;
@@ -192,7 +192,7 @@ macro_rules! constants {
         shared { $($(#[$shared_doc:meta])* $shared:ident: $shared_type:ty, $capacity:expr, $pinning:expr;)+ }
         private { $($(#[$private_doc:meta])* $private:ident: $private_type:ty, $slots:expr;)+ }
     ) => {
-        $(constants!($(#[$synced_doc])* $synced: $synced_type, Fixed($entries), Pinned);)+
+        $(constants!($(#[$synced_doc])* $synced: $synced_type, Growing($entries), Pinned);)+
         $(constants!($(#[$shared_doc])* $shared: $shared_type, $capacity, $pinning);)+
         $(constants!($(#[$private_doc])* $private: Map<(), ()>, Fixed($slots), Unpinned);)+
 
@@ -232,7 +232,7 @@ mod tests {
         let hash = (text.bytes()).fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         assert_eq!(
             (LAYOUT, hash),
-            (1, 1_326_706_640),
+            (2, 710_476_314),
             "raise LAYOUT, and then update both numbers"
         );
     }

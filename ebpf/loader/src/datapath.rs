@@ -3,6 +3,7 @@
 //!
 //! - `attachments` attaches and upgrades the programs.
 //! - `previous_layout` finds the programs that an upgrade replaces.
+//! - `growth` enlarges full maps.
 //! - `published_ports` writes published ports.
 //! - `deny_list` writes the banned clients.
 //! - `flows` counts and expires flows.
@@ -24,6 +25,7 @@ mod dsr_test_packets;
 mod flow_history;
 mod flow_sampling;
 mod flows;
+mod growth;
 mod liveness;
 mod older_connections;
 mod policy;
@@ -137,6 +139,8 @@ pub struct Datapath {
     previous: Option<PreviousLayout>,
     /// Whether the attached programs still have the logic for an upgrade that has ended.
     needs_reload: bool,
+    /// Whether the attached programs still use a map that a larger one has replaced.
+    has_grown: bool,
     /// The task lists and rows in the kernel. This is empty after a restart, so the first sync rewrites them.
     written: ArrayContents,
     cache: ContentsCache,
@@ -198,6 +202,7 @@ impl Datapath {
             older,
             previous,
             needs_reload: false,
+            has_grown: false,
             written: ArrayContents::default(),
             cache: ContentsCache::default(),
             is_policy_dirty: true,
@@ -217,7 +222,23 @@ impl Datapath {
     /// If the IPv6 programs cannot be loaded, the rest is still synchronized before that error is returned,
     /// except during an upgrade. A later call loads the missing programs.
     pub fn sync(&mut self, tables: &Tables) -> Result<SyncReport, DatapathError> {
-        let mut report = SyncReport::default();
+        let mut rows_changed = false;
+        loop {
+            self.follow_growth()?;
+            match self.write_tables(tables, rows_changed) {
+                Ok(report) => return Ok(report),
+                Err(error) => self.grow(error)?,
+            }
+            // The interrupted attempt may have changed some ports.
+            rows_changed = true;
+        }
+    }
+
+    fn write_tables(&mut self, tables: &Tables, rows_changed: bool) -> Result<SyncReport, DatapathError> {
+        let mut report = SyncReport {
+            rows_changed,
+            ..SyncReport::default()
+        };
         let ipv6 = self.load_ipv6(tables);
         if ipv6.is_err() && self.previous.is_some() {
             // Keep the previous layout's programs, because only they can forward IPv6.

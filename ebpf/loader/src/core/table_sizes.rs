@@ -14,19 +14,23 @@ pub const MIN_FLOWS: u32 = 131_072;
 const MAX_DEFAULT_FLOWS: u32 = 1 << 19;
 /// The largest table size that the user may ask for.
 pub const MAX_FLOWS: u32 = 1 << 23;
-/// The flow tables may use 1/400 (0.25 %) of the node's memory.
+/// The flow tables may use about 1/400 (0.25 %) of the node's memory.
 const MEMORY_DIVISOR: u64 = 400;
+/// A map grows once, by this factor, because each growth loads the programs again.
+const GROWTH_FACTOR: u32 = 16;
 
-/// The default size of the table of established flows on a node with this many bytes of memory.
+/// The default size of the table of established flows on a node with this many bytes of memory. It is the
+/// nearest power of two, because the kernel rounds the number of hash buckets up to one.
 pub fn max_flows(memory: u64) -> u32 {
     let fitting = u32::try_from(memory / MEMORY_DIVISOR / BYTES_PER_FLOW).unwrap_or(u32::MAX);
-    fitting.clamp(MIN_FLOWS, MAX_DEFAULT_FLOWS)
+    1 << (fitting.clamp(MIN_FLOWS, MAX_DEFAULT_FLOWS) / 2 * 3).ilog2()
 }
 
-/// The size of a map on a node with this many established flows and CPUs.
+/// The initial size of a map on a node with this many established flows and CPUs.
 pub fn max_entries(capacity: Capacity, max_flows: u32, processors: usize) -> u32 {
     match capacity {
         Capacity::Fixed(entries) => entries,
+        Capacity::Growing(entries) => entries / GROWTH_FACTOR,
         Capacity::Lru(entries) => lru_entries(entries, processors),
         Capacity::Flows => max_flows,
         Capacity::Routes => max_routes(max_flows),
@@ -83,12 +87,9 @@ mod tests {
 
     #[test]
     fn sizes_follow_memory() {
-        assert_eq!(max_flows(0), MIN_FLOWS);
-        assert_eq!(max_flows(8 << 30), MIN_FLOWS);
-        let large = max_flows(64 << 30);
-        assert!(large > 3 * MIN_FLOWS, "{large}");
-        assert!(u64::from(large) * BYTES_PER_FLOW <= (64 << 30) / 400);
-        assert_eq!([256 << 30, u64::MAX].map(max_flows), [524_288; 2]);
+        let sizes = [0, 8, 15, 16, 24, 30, 31, 256].map(|gib: u64| max_flows(gib << 30) / MIN_FLOWS);
+        assert_eq!(sizes, [1, 1, 1, 2, 2, 2, 4, 4]);
+        assert_eq!(max_flows(u64::MAX), 524_288);
     }
 
     #[test]

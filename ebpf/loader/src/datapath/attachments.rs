@@ -171,16 +171,20 @@ impl Datapath {
         }
     }
 
-    /// Reloads the programs without the upgrade logic, and attaches them with the requested hook.
-    fn reload(&mut self) -> Result<(), DatapathError> {
-        let source = source(self.build, &self.pins, self.config.max_flows, false);
+    /// Reloads and replaces the programs. Once no upgrade is in progress, they lose its logic, and move to the
+    /// requested hook.
+    pub(super) fn reload(&mut self) -> Result<(), DatapathError> {
+        let is_upgrade = self.previous.is_some();
+        let source = source(self.build, &self.pins, self.config.max_flows, is_upgrade);
         // Keep the current object until the new one is complete, because interfaces are attached from it.
         let mut object = program_loader::load(&source, &self.constants)?;
         if self.has_ipv6 {
             program_loader::load_v6(&mut object, &self.pins)?;
         }
         self.object = object;
-        self.hook = self.requested_hook;
+        if !is_upgrade {
+            self.hook = self.requested_hook;
+        }
         self.take_over()
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -30,14 +31,32 @@ pub struct FlowRoutes {
     node: u32,
     opened_at: Duration,
     flows: FlowTables,
-    published: RawMap<PublishedKey, PublishedValue>,
-    tasks: RawMap<u32, TaskValue>,
+    pins: PathBuf,
     marks: RawMap<u32, u32>,
     routes: RawMap<RouteKey, RouteValue>,
     counts: RawMap<u32, u32>,
     /// The number of recounts until the table of routes is read again. 0 unless the table is empty.
     empty_recounts_left: AtomicU32,
     socket: PacketSocket,
+}
+
+/// The published ports. Their maps are opened for each round, because they may have grown.
+struct Ports {
+    published: RawMap<PublishedKey, PublishedValue>,
+    tasks: RawMap<u32, TaskValue>,
+}
+
+impl Ports {
+    /// Looks up the flow's published port. Also returns 1 if the port is on a dedicated floating IP, or else
+    /// 0 (see `RouteKey::dedicated`).
+    fn find(&self, key: RouteKey) -> Result<Option<(PublishedValue, u8)>, DatapathError> {
+        for dedicated in [1, 0] {
+            if let Some(port) = self.published.get(&RouteKey { dedicated, ..key }.port())? {
+                return Ok(Some((port, dedicated)));
+            }
+        }
+        Ok(None)
+    }
 }
 
 impl Datapath {
@@ -50,8 +69,7 @@ impl Datapath {
             node: self.config.node_index,
             opened_at: Self::now()?,
             flows: self.flow_tables()?,
-            published: RawMap::open(&self.pins, maps::PUBLISHED)?,
-            tasks: RawMap::open(&self.pins, maps::TASKS)?,
+            pins: self.pins.clone(),
             marks: RawMap::open(&self.pins, maps::NODE_LIVENESS)?,
             routes: RawMap::open(&self.pins, maps::ROUTES)?,
             counts: RawMap::open(&self.pins, maps::ROUTE_COUNTS)?,
@@ -72,16 +90,20 @@ impl FlowRoutes {
     /// # Errors
     /// When a map cannot be read, or a frame cannot be sent. The other frames are still sent.
     pub fn announce(&self) -> Result<usize, DatapathError> {
+        let ports = Ports {
+            published: RawMap::open(&self.pins, maps::PUBLISHED)?,
+            tasks: RawMap::open(&self.pins, maps::TASKS)?,
+        };
         // Only a port with several tasks can have displaced flows. The flow tables are much larger.
         let mut has_choice = false;
-        self.published.walk(|_, port| has_choice |= port.tasks > 1)?;
+        ports.published.walk(|_, port| has_choice |= port.tasks > 1)?;
         if !has_choice {
             return Ok(0);
         }
         let mut by_node = BTreeMap::new();
         let mut services = BTreeMap::new();
         for flows in self.flows_by_port()?.into_values() {
-            self.plan(&flows, &mut services, &mut by_node)?;
+            self.plan(&ports, &flows, &mut services, &mut by_node)?;
         }
         let mut result = Ok(by_node.values().map(Vec::len).sum());
         let mut sent = 0_usize;
@@ -126,18 +148,19 @@ impl FlowRoutes {
     /// their first slot.
     fn plan(
         &self,
+        ports: &Ports,
         flows: &[(RouteKey, Address)],
         services: &mut BTreeMap<u32, Service>,
         by_node: &mut BTreeMap<u32, Vec<Announcement>>,
     ) -> Result<(), DatapathError> {
-        let Some((port, dedicated)) = self.port(flows[0].0)?.filter(|(port, _)| port.tasks > 1) else {
+        let Some((port, dedicated)) = ports.find(flows[0].0)?.filter(|(port, _)| port.tasks > 1) else {
             return Ok(());
         };
         let service = match services.entry(port.tasks_base) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let slots = port.tasks_base..port.tasks_base + port.tasks;
-                let tasks = slots.filter_map(|slot| self.tasks.get(&slot).transpose());
+                let tasks = slots.filter_map(|slot| ports.tasks.get(&slot).transpose());
                 entry.insert(Service::new(self.node, &tasks.collect::<Result<Vec<_>, _>>()?))
             }
         };
@@ -147,17 +170,6 @@ impl FlowRoutes {
             }
         }
         Ok(())
-    }
-
-    /// Looks up the flow's published port. Also returns 1 if the port is on a dedicated floating IP, or else
-    /// 0 (see `RouteKey::dedicated`).
-    fn port(&self, key: RouteKey) -> Result<Option<(PublishedValue, u8)>, DatapathError> {
-        for dedicated in [1, 0] {
-            if let Some(port) = self.published.get(&RouteKey { dedicated, ..key }.port())? {
-                return Ok(Some((port, dedicated)));
-            }
-        }
-        Ok(None)
     }
 
     fn mark(&self, node: u32) -> Result<u32, DatapathError> {

@@ -87,6 +87,13 @@ macro_rules! tables {
                 Ok(Self { $($field: Table::open(object, maps::$name)?,)+ })
             }
 
+            fn grow(&mut self, map: &str, pins: &Path) -> Result<bool, MapsError> {
+                match map {
+                    $(stringify!($name) => self.$field.grow(pins),)+
+                    _ => Ok(false),
+                }
+            }
+
             /// Writes missing and changed entries, and returns their number. An entry is written before any
             /// entry that refers to it.
             pub fn add(&mut self, desired: &Contents) -> Result<usize, MapsError> {
@@ -152,6 +159,16 @@ impl Maps {
             drops: TypedMap::open(object, maps::DROPS)?,
             counters: TypedMap::open(object, maps::COUNTERS)?,
         })
+    }
+
+    /// Replaces the map with this name by a larger copy. Returns `false` if it cannot grow any further.
+    pub fn grow(&mut self, map: &str, pins: &Path) -> Result<bool, MapsError> {
+        match map {
+            _ if map == maps::PUBLISHED.name() => self.published.grow(pins),
+            _ if map == maps::ROWS.name() => self.rows.grow(pins),
+            _ if map == maps::TASKS.name() => self.tasks.grow(pins),
+            _ => self.contents.grow(map, pins),
+        }
     }
 
     /// Clears the liveness marks of the nodes that have left: those in the map `NODES` but not in `nodes`. A

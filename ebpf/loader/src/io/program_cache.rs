@@ -44,8 +44,13 @@ pub fn path(pins: &Path, program: &str) -> PathBuf {
     pins.join(format!("{PROGRAM_PREFIX}{program}"))
 }
 
-/// Removes the pinned programs unless they match this object and these settings. Attached programs keep
-/// running.
+/// The path of a map's temporary pin. The next [`begin`] removes it.
+pub fn temporary_pin(pins: &Path, map: &str) -> PathBuf {
+    pins.join(format!("{TEMPORARY_PREFIX}{map}"))
+}
+
+/// Removes the pinned programs unless they match this object, these settings and the pinned maps. Attached
+/// programs keep running.
 ///
 /// Returns the names and temporary pins of the maps that the new object must share with the cached programs.
 /// Call [`unpin_shared_maps`] after loading the object.
@@ -87,6 +92,7 @@ fn with_prefix(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item =
 }
 
 /// Temporarily pins the unpinned maps of the cached programs, because aya can reuse a map only through a pin.
+/// Removes the cached programs if they use a map that has been replaced.
 fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseError> {
     let mut ids = BTreeSet::new();
     for pin in with_prefix(pins, PROGRAM_PREFIX)? {
@@ -99,6 +105,7 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
         .filter_map(|map| Some(MapInfo::from_pin(pins.join(map.name)).ok()?.id()))
         .collect();
     let mut shared_maps = BTreeMap::new();
+    let mut is_outdated = false;
     for id in ids {
         let info = MapInfo::from_id(id)?;
         let name = info.name_as_str().unwrap_or_default();
@@ -107,15 +114,18 @@ fn pin_shared_maps(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, ReuseErr
         if name.starts_with(".rodata") || pinned.contains(&id) {
             continue;
         }
-        let mut unpinned = maps::ALL.iter().filter(|map| !map.is_pinned());
-        match unpinned.find(|map| map.kernel_name() == name).map(|map| map.name) {
-            Some(full_name) if !shared_maps.contains_key(full_name) => {
-                let pin = pins.join(format!("{TEMPORARY_PREFIX}{full_name}"));
+        match maps::ALL.iter().find(|map| map.kernel_name() == name) {
+            Some(map) if map.is_pinned() => is_outdated = true,
+            Some(map) if !shared_maps.contains_key(map.name) => {
+                let pin = temporary_pin(pins, map.name);
                 MapData::from_id(id)?.pin(&pin)?;
-                shared_maps.insert(full_name, pin);
+                shared_maps.insert(map.name, pin);
             }
             _ => return Err(ReuseError::UnsharedMap(name.to_string())),
         }
+    }
+    if is_outdated {
+        with_prefix(pins, PROGRAM_PREFIX)?.try_for_each(|pin| bpffs::remove(&pin))?;
     }
     Ok(shared_maps.into_iter().collect())
 }

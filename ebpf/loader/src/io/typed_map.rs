@@ -3,15 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
+use std::{fmt, fs, io};
 
 use aya::maps::lpm_trie::{Key, LpmTrie};
-use aya::maps::{Array, HashMap, Map, MapData, MapError, PerCpuArray};
+use aya::maps::{Array, HashMap, Map, MapData, MapError, MapInfo, PerCpuArray};
 use aya::{Ebpf, Pod};
-use skep_common::chain;
-use skep_ebpf_common::map_spec;
+use skep_common::{FileContext, FileError, chain};
+use skep_ebpf_common::map_spec::{self, Capacity};
+use skep_ebpf_common::maps;
 
 use crate::core::diff::diff;
+use crate::io::{bpffs, program_cache};
 
 #[derive(Debug, thiserror::Error)]
 pub enum MapsError {
@@ -37,6 +39,25 @@ pub enum MapsError {
     Write { map: &'static str, source: MapError },
     #[error("remove from map {map}: {}", chain(source))]
     Remove { map: &'static str, source: MapError },
+    #[error("enlarge map {map}: {}", chain(source))]
+    Grow { map: &'static str, source: MapError },
+    #[error(transparent)]
+    Bpffs(#[from] FileError),
+}
+
+impl MapsError {
+    /// The name of the map, if the error means that it has no space for an entry.
+    pub fn full_map(&self) -> Option<&'static str> {
+        let Self::Write { map, source } = self else {
+            return None;
+        };
+        let is_full = match source {
+            MapError::OutOfBounds { .. } => true,
+            MapError::SyscallError(error) => error.io_error.raw_os_error() == Some(libc::E2BIG),
+            _ => false,
+        };
+        is_full.then_some(map)
+    }
 }
 
 /// An aya map with its name, which is added to all errors.
@@ -96,6 +117,39 @@ impl<M: Handle> TypedMap<M> {
         let map = object.take_map(name).ok_or(MapsError::Missing(name))?;
         let map = M::try_from(map).map_err(|source| MapsError::Open { map: name, source })?;
         Ok(Self { name, map })
+    }
+
+    /// Replaces the map and its pin by a map with the full capacity. `fill` gets the old map, its capacity, and
+    /// the new map. Returns `false` if the map cannot grow any further. After an error, the old map stays.
+    fn grow_with(
+        &mut self,
+        pins: &Path,
+        fill: impl FnOnce(&Self, u32, &mut Self) -> Result<(), MapsError>,
+    ) -> Result<bool, MapsError> {
+        let name = self.name;
+        let failed = |source| MapsError::Grow { map: name, source };
+        let pin = pins.join(name);
+        let old = MapInfo::from_pin(&pin).map_err(failed)?;
+        let declared = maps::ALL.iter().find(|map| map.name == name);
+        let capacity = match declared.map(|map| map.capacity) {
+            Some(Capacity::Growing(capacity)) if capacity > old.max_entries() => capacity,
+            _ => return Ok(false),
+        };
+        let kind = old.map_type().map_err(failed)? as u32;
+        let params =
+            aya_obj::Map::new_from_params(kind, old.key_size(), old.value_size(), capacity, old.map_flags());
+        let data = MapData::create(params, name, None).map_err(failed)?;
+        let temporary = program_cache::temporary_pin(pins, name);
+        bpffs::remove(&temporary)?;
+        data.pin(&temporary)
+            .map_err(io::Error::other)
+            .on_file("pin a map at", &temporary)?;
+        let map = Map::from_map_data(data).and_then(M::try_from).map_err(failed)?;
+        let mut grown = Self { name, map };
+        fill(self, old.max_entries(), &mut grown)?;
+        fs::rename(&temporary, &pin).on_file("replace the pin", &pin)?;
+        *self = grown;
+        Ok(true)
     }
 }
 
@@ -201,6 +255,13 @@ impl<V: Pod> ArrayMap<V> {
         }
         Ok(())
     }
+
+    /// Replaces the array by a larger copy. Returns `false` if it cannot grow any further.
+    pub fn grow(&mut self, pins: &Path) -> Result<bool, MapsError> {
+        self.grow_with(pins, |old, slots, new| {
+            (0..slots).try_for_each(|slot| new.write(slot, &[old.get(slot)?]))
+        })
+    }
 }
 
 impl ArrayMap<u32> {
@@ -259,6 +320,14 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
         self.map.remove(key)?;
         self.actual.remove(key);
         Ok(())
+    }
+
+    /// Replaces the map by a larger copy. Returns `false` if it cannot grow any further.
+    pub fn grow(&mut self, pins: &Path) -> Result<bool, MapsError> {
+        let mut entries = self.actual.iter();
+        self.map.grow_with(pins, |_, _, new| {
+            entries.try_for_each(|(key, value)| new.insert(*key, *value))
+        })
     }
 
     /// Writes the entries that are missing or different. Returns their number.

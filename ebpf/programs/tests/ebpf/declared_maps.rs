@@ -33,6 +33,7 @@ fn maps_are_pinned_and_sized_as_declared() {
         let Ok(info) = pinned else { continue };
         let entries = match map.capacity {
             Capacity::Fixed(entries) => entries,
+            Capacity::Growing(entries) => entries / 16,
             Capacity::Lru(entries) => min_lru.max(entries),
             Capacity::Flows => 65_536,
             Capacity::Routes => 131_072,

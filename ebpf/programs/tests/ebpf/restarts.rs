@@ -1,15 +1,17 @@
 //! Tests that no packet is lost while agents are killed, restarted or upgraded, or change how they attach
-//! programs. Also tests that idle connections survive an upgrade, and that the old programs stay if the
+//! programs, or while maps grow. Also tests that idle connections survive an upgrade, and that the old programs stay if the
 //! kernel refuses the new ones. See `traffic_generator.rs` for the traffic itself.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::ops::Range;
 use std::thread::sleep;
 use std::time::Duration;
 
-use skep_ebpf_common::LAYOUT;
+use aya::maps::MapInfo;
+use skep_ebpf_common::map_spec::Capacity;
+use skep_ebpf_common::{LAYOUT, maps};
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node, node_address};
@@ -180,6 +182,103 @@ fn an_upgrade_loses_no_packet_with_tcx() {
 #[test]
 fn an_upgrade_loses_no_packet_with_clsact() {
     upgrade(Hook::Clsact);
+}
+
+/// Adds more backends, ports, tasks and rows than the maps hold at first.
+fn fill_maps(lab: &mut Lab) {
+    lab.tables.services.extend((0..8200).map(|number| ServiceEntry {
+        vni: APP,
+        vip: Ipv4Addr::from_bits(0x0a64_0000 + number).into(),
+        backends: vec![app(10).into(), app(11).into()],
+        prefers_local: false,
+    }));
+    let port = |number: u16| PublishedEntry {
+        seed: (number / 50).into(),
+        ..published_port(number, Protocol::Tcp, 11, 2)
+    };
+    lab.tables.published.extend((10_000..19_000).map(port));
+    let tasks = (0..17_000).map(|number| (Ipv4Addr::from_bits(0x0aff_1000 + number), 2));
+    lab.tables.published.push(PublishedEntry {
+        rows_log2: 4,
+        ..published(BOTH, tasks)
+    });
+}
+
+fn assert_grown(node: &Node) {
+    for map in [
+        maps::BACKENDS.spec,
+        maps::PUBLISHED.spec,
+        maps::ROWS.spec,
+        maps::TASKS.spec,
+    ] {
+        let info = MapInfo::from_pin(node.pins().join(map.name)).expect("the pin");
+        assert_eq!(
+            Capacity::Growing(info.max_entries()),
+            map.capacity,
+            "{}",
+            map.name
+        );
+    }
+}
+
+fn growth(hook: Hook) {
+    let mut lab = lab(hook);
+    let small = lab.tables.clone();
+    compare("the maps grow, also during an upgrade", &mut lab, |lab| {
+        // Only another layout has small maps again.
+        for is_full in [true, false] {
+            lab.tables = small.clone();
+            if is_full {
+                fill_maps(lab);
+            }
+            kill_all(lab);
+            lab.nodes.iter_mut().for_each(|node| node.build.layout += 1);
+            start_all(lab);
+        }
+        fill_maps(lab);
+        lab.sync();
+        lab.nodes.iter().for_each(assert_grown);
+    });
+}
+
+#[test]
+fn a_growth_loses_no_packet_with_tcx() {
+    growth(Hook::Tcx);
+}
+
+#[test]
+fn a_growth_loses_no_packet_with_clsact() {
+    growth(Hook::Clsact);
+}
+
+#[test]
+fn all_programs_follow_a_grown_map_and_keep_their_state() {
+    let mut lab = lab(kernel_hook());
+    let mut streams = idle_connections(&lab);
+    let datapath = lab.nodes[0].datapath.as_mut().expect("an agent");
+    lab.containers[0].space.run(|| datapath.add_task(1)).expect("add");
+    let watch = lab.nodes[0].with(Datapath::watch).expect("watch");
+    fill_maps(&mut lab);
+    lab.sync();
+    assert_grown(&lab.nodes[0]);
+    assert!(watch.is_stale());
+    assert!(lab.nodes[0].with(|d| d.has_task(1)).expect("read"));
+    for is_restarted in [false, true] {
+        if is_restarted {
+            kill_all(&mut lab);
+            start_all(&mut lab);
+        }
+        // The old map had no space for this port. The node itself reaches it through the socket programs.
+        for from in [&lab.client, &lab.nodes[0].space] {
+            let stream =
+                from.run(|| TcpStream::connect_timeout(&(node_address(1), 18_999).into(), IO_TIMEOUT));
+            streams.push(stream.expect("connect"));
+        }
+        for stream in &mut streams {
+            stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
+            assert_eq!(exchange(stream).expect("open"), "said\n");
+        }
+    }
 }
 
 fn attach_by(lab: &mut Lab, hook: Hook) {
