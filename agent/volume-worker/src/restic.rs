@@ -8,6 +8,7 @@
 mod backend;
 mod file_reader;
 mod metadata;
+mod small_files;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt;
@@ -139,13 +140,6 @@ impl Repository {
         let source_files = source_files::list(dirs)?;
         let damaged_packs = self.hide_damaged_packs()?;
         let backend = self.backend;
-        backend.unread.store(
-            source_files
-                .iter()
-                .map(|file| 1 + usize::from(file.entry.kind.is_file()))
-                .sum(),
-            Ordering::SeqCst,
-        );
         let mut snapshot = SnapshotFile {
             time: Timestamp::from_nanosecond(metadata.at.into())
                 .unwrap_or_default()
@@ -163,10 +157,32 @@ impl Repository {
         options.parent_opts.force = true;
         options.no_scan = true;
         let paths: Vec<PathBuf> = dirs.iter().map(|dir| backup_path(&dir.volume)).collect();
-        let files = Files(Arc::new(source_files), backend.clone());
+        let mut repository = self.inner;
+        // A checked index would drop the draft's packs, because the backend does not show them.
+        let drafted_size =
+            small_files::size_limit(repository.config(), &source_files).filter(|_| damaged_packs.is_empty());
+        if let Some(size) = drafted_size {
+            backend.is_drafting.store(true, Ordering::SeqCst);
+            let large = source_files.iter().filter(|file| file.entry.stamp.size >= size);
+            let large = Vec::from_iter(large.cloned());
+            if !large.is_empty() {
+                let files = Files::new(large, backend.clone(), None);
+                let indexed = backend.check(repository.to_indexed_ids())?;
+                let draft =
+                    backend.check(indexed.archive(&options, &files, SnapshotFile::default(), &paths))?;
+                options.parent_opts.force = false;
+                options.parent_opts.parents = vec![draft.id.to_hex().to_string()];
+                let added = draft.summary.map_or(0, |summary| summary.data_added_packed);
+                snapshot.summary.get_or_insert_default().data_added_packed = added;
+                repository = indexed.drop_index();
+            }
+            backend.check(repository.apply_config(&small_files::fixed_size_chunker()))?;
+            backend.is_drafting.store(false, Ordering::SeqCst);
+        }
+        let files = Files::new(source_files, backend.clone(), drafted_size);
         let indexed = backend.check(match damaged_packs.is_empty() {
-            true => self.inner.to_indexed_ids(),
-            false => self.inner.to_indexed_ids_checked(),
+            true => repository.to_indexed_ids(),
+            false => repository.to_indexed_ids_checked(),
         })?;
         let stored = backend.check(indexed.archive(&options, &files, snapshot, &paths))?;
         parse_snapshot(&stored).ok_or_else(|| Error::Backup("the backup has no volume".to_string()))
@@ -337,6 +353,7 @@ fn extract(
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
     use std::path::Path;
 
     use super::*;
@@ -354,6 +371,55 @@ mod tests {
         fs::write(dir.path().join("snapshots"), "").unwrap();
         assert!(Repository::create(storage(dir.path()), "password", Arc::default()).is_err());
         assert!(!dir.path().join("config").exists());
+    }
+
+    /// The first backup has too few files for a draft, and the second has enough.
+    #[test]
+    fn many_small_files_change_no_chunk_and_no_setting() {
+        let dir = tempfile::tempdir().unwrap();
+        let [location, data, restored] = ["repository", "data", "restored"].map(|name| dir.path().join(name));
+        for path in [&location, &data.join("deep/er"), &restored] {
+            fs::create_dir_all(path).unwrap();
+        }
+        let key = Repository::create(storage(&location), "password", Arc::default())
+            .unwrap()
+            .master_key();
+        let open = || Repository::with_key(storage(&location), &key, Arc::default()).unwrap();
+        let dirs = |dir: &Path| {
+            [VolumeDir {
+                volume: "data".into(),
+                dir: dir.into(),
+            }]
+        };
+        let save = || open().save(&Backup::default(), &dirs(&data)).unwrap();
+        let config = fs::read(location.join("config")).unwrap();
+        let mut random = (1_u64..).flat_map(|n| {
+            BuildHasherDefault::<DefaultHasher>::new()
+                .hash_one(n)
+                .to_le_bytes()
+        });
+        let mut files = Vec::new();
+        let mut add = |name: String, size: usize| {
+            let content = Vec::from_iter(random.by_ref().take(size));
+            fs::write(data.join(&name), &content).unwrap();
+            files.push((name, content));
+        };
+        for size in [(512 << 10) - 1, 512 << 10, 3 << 20] {
+            add(format!("deep/er/{size}"), size);
+        }
+        assert!(save().added_bytes > 4 << 20);
+        (0..600).for_each(|size| add(format!("deep/{size}"), size % 7));
+        assert!(save().added_bytes < 200_000);
+        add("new".into(), 1 << 20);
+        let last = save();
+        assert!((1 << 20..1_200_000).contains(&last.added_bytes), "{last:?}");
+
+        assert_eq!(fs::read(location.join("config")).unwrap(), config);
+        assert_eq!(fs::read_dir(location.join("snapshots")).unwrap().count(), 3);
+        open().restore(&last.id, &dirs(&restored), 0).unwrap();
+        for (name, content) in files {
+            assert!(fs::read(restored.join(&name)).unwrap() == content, "{name}");
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! an operation, because the library ignores some errors.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -22,6 +22,10 @@ pub struct Backend {
     /// The pack list to use instead of the real one if the repository is damaged. See
     /// `Repository::hide_damaged_packs`.
     pub intact_packs: OnceLock<Vec<(Id, u32)>>,
+    /// While this is set, no snapshot and no setting is written to the storage. See `small_files.rs`.
+    pub is_drafting: AtomicBool,
+    /// The snapshot that was held back.
+    draft: OnceLock<(Id, Bytes)>,
 }
 
 impl Backend {
@@ -32,6 +36,8 @@ impl Backend {
             failure: OnceLock::new(),
             unread: AtomicUsize::new(0),
             intact_packs: OnceLock::new(),
+            is_drafting: AtomicBool::new(false),
+            draft: OnceLock::new(),
         }
     }
 
@@ -107,7 +113,10 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        self.read(kind, id, None)
+        match self.draft.get() {
+            Some((draft, content)) if draft == id => Ok(content.clone()),
+            _ => self.read(kind, id, None),
+        }
     }
 
     fn read_partial(
@@ -137,7 +146,14 @@ impl WriteBackend for Backend {
         }
         let bytes = content.slice().concat();
         drop(content);
-        self.call(|storage| storage.write(&storage_path(kind, id), bytes))
+        match (kind, self.is_drafting.load(Ordering::SeqCst)) {
+            (FileType::Config, true) => Ok(()),
+            (FileType::Snapshot, true) => {
+                self.draft.get_or_init(|| (*id, bytes.into()));
+                Ok(())
+            }
+            _ => self.call(|storage| storage.write(&storage_path(kind, id), bytes)),
+        }
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {

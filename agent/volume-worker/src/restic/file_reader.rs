@@ -15,7 +15,28 @@ use super::backend::Backend;
 use super::metadata::to_restic_node;
 
 /// The files of the backup in progress.
-pub struct Files(pub Arc<Vec<SourceFile>>, pub Arc<Backend>);
+pub struct Files {
+    list: Arc<Vec<SourceFile>>,
+    backend: Arc<Backend>,
+    /// The files of at least this size are in the draft. They count as unread only if the library opens them again.
+    drafted_size: u64,
+}
+
+impl Files {
+    /// Also starts the count of what is unread.
+    pub fn new(list: Vec<SourceFile>, backend: Arc<Backend>, drafted_size: Option<u64>) -> Self {
+        let drafted_size = drafted_size.unwrap_or(u64::MAX);
+        let is_read = |file: &&SourceFile| file.entry.kind.is_file() && file.entry.stamp.size < drafted_size;
+        let unread = list.len() + list.iter().filter(is_read).count();
+        backend.unread.store(unread, Ordering::SeqCst);
+        let list = Arc::new(list);
+        Self {
+            list,
+            backend,
+            drafted_size,
+        }
+    }
+}
 
 impl ReadSource for Files {
     type Open = UnopenedFile;
@@ -26,28 +47,44 @@ impl ReadSource for Files {
     }
 
     fn entries(&self) -> Self::Iter {
-        let files = self.0.clone();
-        let backend = self.1.clone();
+        let files = self.list.clone();
+        let backend = self.backend.clone();
+        let drafted_size = self.drafted_size;
         Box::new((0..files.len()).map_while(move |number| {
             let file = &files[number];
             backend.failure.get().is_none().then(|| {
                 let node = to_restic_node(file).map_err(|error| backend.fail(error))?;
                 backend.unread.fetch_sub(1, Ordering::SeqCst);
                 let path = file.path.clone();
-                let open = Some(UnopenedFile(file.clone(), backend.clone()));
+                let open = Some(UnopenedFile {
+                    source: file.clone(),
+                    backend: backend.clone(),
+                    is_drafted: file.entry.stamp.size >= drafted_size,
+                });
                 Ok(ReadSourceEntry { path, node, open })
             })
         }))
     }
 }
 
-pub struct UnopenedFile(SourceFile, Arc<Backend>);
+pub struct UnopenedFile {
+    source: SourceFile,
+    backend: Arc<Backend>,
+    is_drafted: bool,
+}
 
 impl ReadSourceOpen for UnopenedFile {
     type Reader = Reader;
 
     fn open(self) -> RusticResult<Reader> {
-        let UnopenedFile(source, backend) = self;
+        let UnopenedFile {
+            source,
+            backend,
+            is_drafted,
+        } = self;
+        if is_drafted {
+            backend.unread.fetch_add(1, Ordering::SeqCst);
+        }
         let file = source.open().map_err(|error| backend.fail(error))?;
         let remaining = source.entry.stamp.size;
         if remaining == 0 {

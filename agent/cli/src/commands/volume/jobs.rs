@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::commands::stats::format_bytes;
 use crate::commands::tables::{relative_time, table};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for an unresponsive manager.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::move_format;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Progress within a phase is shown at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the command waits for an unresponsive manager, and for tasks to start after a move.
