@@ -105,6 +105,7 @@ async fn track<'a>(
         if tracked.len() == steps.len() && tracked.values().all(|entry| entry.phase == Phase::Done) {
             return Ok(());
         }
+        let mut started = Vec::new();
         for step in steps {
             let name = step.service.spec.name.as_str();
             let mut dependencies = step.service.depends_on.iter();
@@ -122,9 +123,13 @@ async fn track<'a>(
                 send(step).await.with_context(|| format!("deploy {name}"))?;
                 let progress = Progress::new(service, &tasks, step.action != Action::Keep, timeout);
                 tracked.insert(name, Tracked::new(progress));
+                started.push(&step.action);
             }
         }
-        sleep(POLL_INTERVAL).await;
+        // An unchanged service may be done already.
+        if started.is_empty() || started.iter().any(|action| **action != Action::Keep) {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use anyhow::{Context, anyhow, ensure};
 use serde_json::{Map, Value};
@@ -21,6 +21,7 @@ const OLDEST: Release = (2, 26, 0);
 const NO_ENVIRONMENT: &str = "the variable is not exported, and only Compose 2.27.2 and later \
     can pass it on from an env file. Export it, or upgrade Compose";
 
+const CONFIG: [&str; 3] = ["config", "--format", "json"];
 const CREATE_HOST_PATH: &str = "create_host_path";
 /// A project with a bind mount in the short syntax, for which `create_host_path` is true.
 const PROBE: &[u8] = b"services: {probe: {image: probe, volumes: ['/a:/a']}}";
@@ -46,12 +47,19 @@ impl Compose {
 
     /// Returns the resolved project. Compose prints its own warnings and errors.
     pub fn config(&self) -> anyhow::Result<Value> {
+        // Each start of Compose takes about 100 ms, so both run at the same time.
         let version = Command::new("docker")
             .args(["compose", "version", "--short"])
-            .output();
-        let version = version.ok().filter(|output| output.status.success());
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn();
+        let output = self.command(&CONFIG).output();
+        let version = version.and_then(Child::wait_with_output).ok();
+        let version = version.filter(|output| output.status.success());
         check_version(&String::from_utf8_lossy(&version.context(MISSING_PLUGIN)?.stdout))?;
-        let output = self.output(&["config", "--format", "json"], Stdio::inherit())?;
+        let mut output = output.context("run docker compose")?;
+        std::io::stderr().write_all(&std::mem::take(&mut output.stderr))?;
+        let output = check_output(output, &CONFIG)?;
         let mut config = unescape(&output).context("read the output of 'docker compose config'")?;
         let binds = bind_options(&mut config).filter(|bind| !bind.contains_key(CREATE_HOST_PATH));
         let omitted: Vec<_> = binds.collect();
@@ -65,16 +73,13 @@ impl Compose {
 
     /// Returns the project with its paths as they were written.
     pub fn config_with_relative_paths(&self) -> anyhow::Result<Value> {
-        let output = self.output(
-            &["config", "--format", "json", "--no-path-resolution"],
-            Stdio::piped(),
-        )?;
+        let output = self.output(&["config", "--format", "json", "--no-path-resolution"])?;
         unescape(&output).context("read the output of 'docker compose config'")
     }
 
     /// Returns the names of the project's services, including those of inactive profiles.
     pub fn all_services(&self) -> anyhow::Result<Vec<String>> {
-        let output = self.output(&["--profile", "*", "config", "--services"], Stdio::piped())?;
+        let output = self.output(&["--profile", "*", "config", "--services"])?;
         Ok(output.lines().map(str::to_string).collect())
     }
 
@@ -114,8 +119,8 @@ impl Compose {
         command
     }
 
-    fn output(&self, arguments: &[&str], stderr: Stdio) -> anyhow::Result<String> {
-        read_output(self.command(arguments).stderr(stderr), arguments)
+    fn output(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        read_output(&mut self.command(arguments), arguments)
     }
 }
 
@@ -145,15 +150,17 @@ fn omits_false() -> anyhow::Result<bool> {
     let (reader, mut writer) = std::io::pipe()?;
     writer.write_all(PROBE)?;
     drop(writer);
-    let arguments = ["config", "--format", "json"];
     let mut command = Command::new("docker");
     command.args(["compose", "-p", "probe", "--env-file", "/dev/null", "-f", "-"]);
-    Ok(read_output(command.args(arguments).stdin(reader), &arguments)?.contains(CREATE_HOST_PATH))
+    Ok(read_output(command.args(CONFIG).stdin(reader), &CONFIG)?.contains(CREATE_HOST_PATH))
 }
 
 /// Runs the command and returns its output. `arguments` names the command in the error.
 fn read_output(command: &mut Command, arguments: &[&str]) -> anyhow::Result<String> {
-    let output = command.output().context("run docker compose")?;
+    check_output(command.output().context("run docker compose")?, arguments)
+}
+
+fn check_output(output: Output, arguments: &[&str]) -> anyhow::Result<String> {
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
