@@ -10,4 +10,5 @@ pub(crate) mod probe_loop;
 mod send_buffer;
 pub mod task_echo;
 pub(crate) mod thread_priority;
+mod timer;
 pub(crate) mod udp_socket;

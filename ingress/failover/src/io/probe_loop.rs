@@ -22,6 +22,7 @@ use crate::core::probe_spec::ProbeSpec;
 use crate::core::state_machine::{Event, Node};
 use crate::io::callbacks::Sink;
 use crate::io::echo::EchoSocket;
+use crate::io::timer::Timer;
 use crate::io::udp_socket::{Datagram, Datagrams, Sockets};
 use crate::io::{clock, thread_priority};
 
@@ -149,8 +150,8 @@ impl Prober {
             }
             class => info!(?class, "probes are scheduled first"),
         }
-        let socket = match Datagrams::new(sockets) {
-            Ok(socket) => socket,
+        let (socket, timer) = match Datagrams::new(sockets).and_then(|socket| Ok((socket, Timer::new()?))) {
+            Ok(both) => both,
             Err(error) => {
                 warn!(error = %chain(&error), "the probe socket cannot be waited for: no probes");
                 return;
@@ -172,7 +173,10 @@ impl Prober {
                     (_, Mode::HandOver) => self.node.stop(),
                     (_, Mode::Run) => {}
                 },
-                () = tokio::time::sleep(due) => {}
+                slept = timer.sleep(due) => if let Err(error) = slept {
+                    warn!(error = %chain(&error), "wait for the next round");
+                    tokio::time::sleep(due).await;
+                },
                 ready = socket.urgent_arrival(), if pause.is_zero() => if let Err(error) = ready {
                     warn!(error = %chain(&error), "wait for a probe");
                 },
