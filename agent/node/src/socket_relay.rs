@@ -4,6 +4,8 @@
 //!
 //! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker
 //! therefore does not close the socket, and containers that have mounted it can keep using it.
+//!
+//! The streams of a local `docker exec` bypass the agent. If its restart ended them, the CLI would exit with 0.
 
 use std::io::{self, stdin};
 use std::os::fd::AsFd;
@@ -14,11 +16,11 @@ use std::time::Duration;
 use anyhow::Context;
 use parking_lot::Mutex;
 use sd_notify::NotifyState;
-use skep_api::is_swarm_path;
+use skep_api::{copy_both_ways, is_swarm_path};
 use skep_common::next_connection;
 use skep_host::error_format::chain;
 use skep_host::io::systemd::property;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, sink};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,6 +30,9 @@ const AGENT_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Same limit as Docker's (Go's `DefaultMaxHeaderBytes`).
 const MAX_HEADER_SIZE: usize = 1 << 20;
+const FIRST_READ_SIZE: usize = 4096;
+/// An exec in a task of another node must work although this node's Engine hangs.
+const EXEC_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a refused client to close its connection.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first line of an HTTP/2 connection (RFC 9113, 3.4).
@@ -98,11 +103,23 @@ impl Relay {
 
     async fn handle_connection(self: &Arc<Relay>, mut client: UnixStream) -> io::Result<()> {
         let uid = client.peer_cred()?.uid();
-        if let Some(mut agent) = self.wait_for_agent(uid).await {
-            copy_bidirectional(&mut client, &mut agent).await?;
+        // Clients send the start of an exec in one write, on a new connection.
+        let mut first = Vec::with_capacity(FIRST_READ_SIZE);
+        if client.read_buf(&mut first).await? == 0 {
             return Ok(());
         }
-        let Some(mut request) = read_head(&mut client).await? else {
+        if let Some((id, request)) = exec_start(&first)
+            && let Ok(Ok(true)) = timeout(EXEC_LOOKUP_TIMEOUT, self.is_local_exec(id)).await
+        {
+            let mut engine = UnixStream::connect(&self.engine).await?;
+            engine.write_all(&request).await?;
+            return copy_both_ways(&mut client, &mut engine).await;
+        }
+        if let Some(mut agent) = self.wait_for_agent(uid).await {
+            agent.write_all(&first).await?;
+            return copy_both_ways(&mut client, &mut agent).await;
+        }
+        let Some(mut request) = read_head(&mut client, first).await? else {
             return Ok(());
         };
         if is_swarm_path(request_target(&request)) || creates_overlay(&mut client, &mut request).await? {
@@ -117,8 +134,18 @@ impl Relay {
         };
         add_connection_close(&mut request);
         engine.write_all(&request).await?;
-        copy_bidirectional(&mut client, &mut engine).await?;
-        Ok(())
+        copy_both_ways(&mut client, &mut engine).await
+    }
+
+    /// Whether the Engine has this exec. The agent has those in the tasks of other nodes.
+    async fn is_local_exec(&self, id: &str) -> io::Result<bool> {
+        let mut engine = UnixStream::connect(&self.engine).await?;
+        engine
+            .write_all(format!("GET /exec/{id}/json HTTP/1.0\r\n\r\n").as_bytes())
+            .await?;
+        let mut response = Vec::new();
+        engine.read_to_end(&mut response).await?;
+        Ok(response.starts_with(b"HTTP/1.0 200 "))
     }
 
     /// Connects to the agent on behalf of user `uid`. Returns `None` if the agent was stopped, or has been
@@ -172,10 +199,25 @@ impl Relay {
     }
 }
 
-/// Reads the headers of the first request, plus any bytes that arrived after them. Returns `None` if the
-/// client closes first.
-async fn read_head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
-    let mut bytes = Vec::new();
+/// If the request attaches to an exec, returns its id, and the request without the API version. The agent accepts
+/// versions that the Engine may refuse.
+fn exec_start(request: &[u8]) -> Option<(&str, Vec<u8>)> {
+    let (version, rest) = request_target(request).split_once("/exec/")?;
+    let id = rest.strip_suffix("/start")?;
+    let rest = request.strip_prefix(b"POST ")?.strip_prefix(version.as_bytes())?;
+    let is_exec = id.bytes().all(|byte| byte.is_ascii_hexdigit()) && version.matches('/').count() <= 1;
+    (is_exec && asks_for_upgrade(request)).then(|| (id, [b"POST ", rest].concat()))
+}
+
+fn asks_for_upgrade(request: &[u8]) -> bool {
+    request
+        .windows(10)
+        .any(|ten| ten.eq_ignore_ascii_case(b"\r\nupgrade:"))
+}
+
+/// Completes the headers of the first request, which begins with `bytes`. Also returns any bytes that arrived
+/// after them. Returns `None` if the client closes first.
+async fn read_head(client: &mut UnixStream, mut bytes: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
     while !bytes.windows(4).any(|four| four == b"\r\n\r\n") {
         if client.read_buf(&mut bytes).await? == 0 {
             return Ok(None);
@@ -222,10 +264,8 @@ async fn creates_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::
 /// agent again. An upgraded connection (attach, exec, build) has no next request. The start of an HTTP/2
 /// connection only looks like a request, and must not be changed.
 fn add_connection_close(request: &mut Vec<u8>) {
-    let text = request.to_ascii_lowercase();
-    let end_of_line = text.windows(2).position(|two| two == b"\r\n");
-    let changes_protocol =
-        request.starts_with(HTTP2_PREFACE) || text.windows(10).any(|ten| ten == b"\r\nupgrade:");
+    let end_of_line = request.windows(2).position(|two| two == b"\r\n");
+    let changes_protocol = request.starts_with(HTTP2_PREFACE) || asks_for_upgrade(request);
     if let Some(at) = end_of_line.filter(|_| !changes_protocol) {
         let close = b"\r\nConnection: close";
         request.splice(at..at, close.iter().copied());

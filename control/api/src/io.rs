@@ -1,8 +1,10 @@
 //! The API's connections. `io/engine.rs` connects to the node's Docker Engine and sets the timeouts.
+//! `io/download.rs` receives its long responses.
 //! `io/backlog.rs`, `io/encoded_targets.rs` and `io/lingering_close.rs` handle connections from clients.
 //! `io/image_store.rs` moves local images into and out of the Engine.
 
 pub(crate) mod backlog;
+pub(crate) mod download;
 pub(crate) mod encoded_targets;
 pub(crate) mod engine;
 pub(crate) mod image_archive;

@@ -96,6 +96,7 @@ pub use daemon::{
 };
 pub use io::image_store::ImageStore;
 pub use logs::container_log;
+pub use proxy::copy_both_ways;
 pub use remote_containers::InboundTunnel;
 pub use route::is_swarm_path;
 

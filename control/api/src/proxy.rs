@@ -9,10 +9,10 @@ use hyper::header::{
 };
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
-use hyper::{Request, Response, StatusCode, Uri, Version};
+use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
 use skep_common::chain;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
 
 use crate::Api;
 use crate::core::version::{ApiVersion, for_engine};
@@ -36,6 +36,9 @@ pub async fn proxy_request(api: &Api, call: ApiRequest) -> ApiResult {
     let target = engine_uri(api, call.version, &call.path, &call.query).await?;
     let (parts, body) = call.request.into_parts();
     let (request, client) = upstream_request(target, parts, body.map_err(Into::into).boxed_unsync());
+    if request.method() == Method::GET && !request.headers().contains_key(UPGRADE) {
+        return Ok(stream_response(api.engine.download(request).await?));
+    }
     let response = api.engine.send(request).await?;
     Ok(downstream_response(api, client, response))
 }
@@ -104,7 +107,10 @@ pub async fn proxy_with_body(
 }
 
 /// Converts the Engine's response for the client. Drops the hop-by-hop headers.
-pub fn stream_response(response: Response<Incoming>) -> Response<Body> {
+pub fn stream_response<B>(response: Response<B>) -> Response<Body>
+where
+    B: hyper::body::Body<Data = Bytes, Error = hyper::Error> + Send + 'static,
+{
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(CONNECTION);
     parts.headers.remove(TRANSFER_ENCODING);
@@ -178,7 +184,7 @@ pub fn bridge<S>(
         };
         let mut client = TokioIo::new(client);
         tokio::select! {
-            done = tokio::io::copy_bidirectional(&mut client, &mut other) => {
+            done = copy_both_ways(&mut client, &mut other) => {
                 if let Err(error) = done {
                     tracing::debug!(error = %chain(&error), "a hijacked connection ended");
                 }
@@ -186,6 +192,20 @@ pub fn bridge<S>(
             () = stop.cancelled() => {}
         }
     });
+}
+
+/// Copies between a client and the Engine or the agent. tokio's buffers of 8 KiB would slow down `docker cp`.
+///
+/// # Errors
+/// When one side fails.
+pub async fn copy_both_ways(
+    a: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    b: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> std::io::Result<()> {
+    const BUFFER_SIZE: usize = 128 << 10;
+    copy_bidirectional_with_sizes(a, b, BUFFER_SIZE, BUFFER_SIZE)
+        .await
+        .map(drop)
 }
 
 pub(super) async fn take_body(mut call: ApiRequest) -> Result<(ApiRequest, Bytes), ApiError> {

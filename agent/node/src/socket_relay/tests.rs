@@ -16,7 +16,7 @@ fn serve(path: &Path, name: &'static str) -> JoinHandle<()> {
         loop {
             let (mut client, _) = listener.accept().await.unwrap();
             // The relay also connects without a request, to see whether the agent is back.
-            let Some(request) = read_head(&mut client).await.unwrap() else {
+            let Some(request) = read_head(&mut client, Vec::new()).await.unwrap() else {
                 continue;
             };
             client.write_all(name.as_bytes()).await.unwrap();
@@ -101,4 +101,31 @@ async fn relay_sends_peer_uid_to_agent() {
     let mut received = Vec::new();
     client.read_to_end(&mut received).await.unwrap();
     assert_eq!(received, [&uid[..], request.as_bytes()].concat());
+}
+
+#[skep_sim_kernel::test]
+async fn only_the_streams_of_a_local_exec_bypass_the_agent() {
+    let exec = |target| format!("POST {target} HTTP/1.1\r\nUpgrade: tcp\r\n\r\n");
+    let local = exec("/v1.52/exec/1f/start");
+    for (status, request, bypasses) in [
+        ("HTTP/1.0 200 ", local.clone(), true),
+        ("HTTP/1.0 200 ", exec("/exec/1f/start"), true),
+        ("HTTP/1.0 404 ", local.clone(), false),
+        ("HTTP/1.0 200 ", local.replace("Upgrade", "Other"), false),
+        ("HTTP/1.0 200 ", exec("/exec/1f/resize"), false),
+        ("HTTP/1.0 200 ", exec("/v1.52/containers/exec/1f/start"), false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let _agent = serve(&relay_socket(&dir.path().join("agent")), "agent ");
+        let _engine = serve(&dir.path().join("engine"), status);
+        relay(&dir, Duration::ZERO);
+        let response = send_request(&dir, &request).await;
+        match bypasses {
+            true => assert_eq!(response, format!("{status}{}", exec("/exec/1f/start"))),
+            false => assert!(
+                response.starts_with("agent ") && response.ends_with(&request),
+                "{response}"
+            ),
+        }
+    }
 }

@@ -29,6 +29,7 @@ use tokio::time::{Instant, timeout};
 use crate::core::query::encode_name;
 use crate::core::version::ApiVersion;
 use crate::daemon::ApiError;
+use crate::io::download::{self, Download};
 use crate::response::{Body, BoxError, api_error, empty_body, full_body};
 
 /// How long the Engine may take to accept a connection.
@@ -105,6 +106,12 @@ impl Engine {
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, EngineError> {
         let stream = self.connect().await?;
         send_request(stream, request).await.map_err(EngineError::Http)
+    }
+
+    /// Like [`Engine::send`], but cheaper for a long response. The request must have no body and no upgrade.
+    pub async fn download(&self, request: Request<Body>) -> Result<Response<Download>, EngineError> {
+        let stream = self.connect().await?;
+        download::start(stream, request).await.map_err(EngineError::Http)
     }
 
     /// Like [`Engine::send`], but in HTTP/2 with prior knowledge (RFC 9113, 3.3). The request's URI must be
@@ -278,7 +285,10 @@ fn not_found(message: String) -> (StatusCode, Value) {
 }
 
 /// Reads a full response from the Engine. More than 64 MiB is an error.
-pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
+pub async fn read(
+    body: impl hyper::body::Body<Error = hyper::Error>,
+    path: &str,
+) -> Result<Bytes, EngineError> {
     read_at_most(body, path, MAX_RESPONSE_SIZE).await
 }
 
@@ -291,7 +301,11 @@ pub async fn read_from_node(body: Incoming, path: &str) -> Result<Bytes, EngineE
     read_at_most(body, path, MAX_NODE_RESPONSE).await
 }
 
-async fn read_at_most(body: Incoming, path: &str, max_bytes: usize) -> Result<Bytes, EngineError> {
+async fn read_at_most(
+    body: impl hyper::body::Body<Error = hyper::Error>,
+    path: &str,
+    max_bytes: usize,
+) -> Result<Bytes, EngineError> {
     let collected = Limited::new(body, max_bytes)
         .collect()
         .await

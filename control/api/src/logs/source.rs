@@ -5,19 +5,19 @@
 use std::path::Path;
 
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use hyper::header::HOST;
 use hyper::{Request, StatusCode};
 use skep_manager::LogError;
 use tokio::sync::mpsc;
 
 use crate::core::query::encode;
+use crate::io::download::Download;
 use crate::io::engine::{Engine, read};
 use crate::response::empty_body;
 
 /// A log being read.
 pub enum Source {
-    Local(Incoming),
+    Local(Box<Download>),
     Remote(mpsc::Receiver<Result<Vec<u8>, LogError>>),
     /// The container is gone, and its log with it.
     Empty,
@@ -32,9 +32,12 @@ impl Source {
             .header(HOST, "docker")
             .body(empty_body())
             .map_err(|error| unreadable(&error))?;
-        let response = engine.send(request).await.map_err(|error| unreadable(&error))?;
+        let response = engine
+            .download(request)
+            .await
+            .map_err(|error| unreadable(&error))?;
         match response.status() {
-            StatusCode::OK => Ok(Source::Local(response.into_body())),
+            StatusCode::OK => Ok(Source::Local(Box::new(response.into_body()))),
             // The Engine reports a conflict for a container that is being removed.
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(Source::Empty),
             status => {
