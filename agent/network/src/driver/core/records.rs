@@ -21,7 +21,7 @@ use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, 
 use crate::bridges::core::gwbridge::Bridges;
 use crate::core::endpoint::{ConnectedEndpoint, mac};
 use crate::core::ports::PortRecord;
-use crate::links::core::interfaces::NAME_PREFIX;
+use crate::links::core::interfaces::{NAME_PREFIX, Snapshot};
 
 /// The reason why the driver refuses a request from Docker. The user sees it as the error of `docker run` or
 /// of a task.
@@ -360,19 +360,23 @@ impl DriverRecords {
         self.joins().any(|joined| joined.sandbox_key == sandbox_key)
     }
 
-    /// Returns the host ends of the veths whose container Docker has removed without a Leave call. It does that at
-    /// its start, to the containers that have outlasted a crash. Their DNS sockets keep their namespaces alive.
+    /// Returns the host ends of the veths whose container Docker has removed without a Leave call.
     ///
-    /// Older Engines mount a namespace only after the Join, but always before they move the veth's end into it.
-    pub fn abandoned_veths(
-        &self,
-        is_on_host: impl Fn(&str) -> bool,
-        is_unmounted: impl Fn(&str) -> bool,
-    ) -> Vec<String> {
+    /// - Docker gives the call up while the agent is away, and moves the container's end back to the host. That end is
+    ///   also there during a Join, but has not been up yet, unless a DHCP client has brought it up.
+    /// - At its start, Docker only unmounts the namespaces of the containers that have outlasted a crash. Their DNS
+    ///   sockets keep them alive. Older Engines mount a namespace only after the Join, but always before they move the
+    ///   veth's end into it.
+    pub fn abandoned_veths(&self, snapshot: &Snapshot, is_unmounted: impl Fn(&str) -> bool) -> Vec<String> {
         let is_abandoned = |joined: &&JoinRecord| {
-            is_on_host(&joined.host_name)
-                && !is_on_host(&container_end(&joined.host_name))
-                && is_unmounted(&joined.sandbox_key)
+            let is_unused = match [&joined.host_name, &container_end(&joined.host_name)]
+                .map(|name| snapshot.by_name(name))
+            {
+                [None, _] => false,
+                [Some(host_end), Some(other)] => host_end.had_carrier && !other.up,
+                [Some(_), None] => true,
+            };
+            is_unused && is_unmounted(&joined.sandbox_key)
         };
         let abandoned = self.joins().filter(is_abandoned);
         abandoned.map(|joined| joined.host_name.clone()).collect()

@@ -297,10 +297,9 @@ impl Driver {
         // missing from the list.
         let mut state = self.shared.state.lock().await;
         let mut snapshot = self.shared.links.snapshot().await?;
-        let abandoned = state.records.abandoned_veths(
-            |name| snapshot.by_name(name).is_some(),
-            |path| matches!(namespace::exists(Path::new(path)), Ok(false)),
-        );
+        let abandoned = state.records.abandoned_veths(&snapshot, |path| {
+            matches!(namespace::exists(Path::new(path)), Ok(false))
+        });
         for name in &abandoned {
             tracing::info!(
                 interface = name,

@@ -48,6 +48,8 @@ pub struct Link {
     pub up: bool,
     /// Whether the interface is up and its device reports a carrier.
     pub running: bool,
+    /// Whether the device has ever had a carrier. A veth gets one when both ends are up.
+    pub had_carrier: bool,
     /// The hardware address; empty if the interface has none.
     pub mac: Vec<u8>,
     /// The VXLAN settings; `None` unless this is a VXLAN device.

@@ -3,6 +3,7 @@
 use skep_model::{AttachmentAssignment, NetworkAssignment, TaskAssignment};
 
 use super::*;
+use crate::links::core::interfaces::Link;
 
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
 
@@ -133,16 +134,27 @@ fn a_veth_is_abandoned_only_inside_an_unmounted_namespace() {
         .unwrap();
     let plan = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
     let (host, container) = (plan.host_name.as_str(), plan.container_name.as_str());
-    for (on_host, is_unmounted, is_abandoned) in [
-        (&[host][..], true, true),
-        (&[host], false, false),
-        (&[host, container], true, false),
-        (&[], true, false),
+    for (on_host, had_carrier, up, is_unmounted, is_abandoned) in [
+        (&[host][..], true, true, true, true),
+        (&[host], true, true, false, false),
+        (&[host, container], false, false, true, false),
+        (&[host, container], false, false, false, false),
+        (&[host, container], true, true, true, false),
+        (&[host, container], true, false, false, false),
+        (&[host, container], true, false, true, true),
+        (&[], true, false, true, false),
     ] {
-        let found = records.abandoned_veths(
-            |name| on_host.contains(&name),
-            |path| path == "/s1" && is_unmounted,
-        );
+        let link = |name: &&str| Link {
+            name: name.to_string(),
+            had_carrier,
+            up,
+            ..Link::default()
+        };
+        let snapshot = Snapshot {
+            links: on_host.iter().map(link).collect(),
+            ..Snapshot::default()
+        };
+        let found = records.abandoned_veths(&snapshot, |path| path == "/s1" && is_unmounted);
         assert_eq!(found == [host], is_abandoned, "{on_host:?} {is_unmounted}");
     }
 }
