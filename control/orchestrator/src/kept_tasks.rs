@@ -24,10 +24,11 @@ pub fn holds_data(state: &ClusterState, task: &Task) -> bool {
 }
 
 pub fn has_writable_mount(task: &Task) -> bool {
-    let mut mounts = task.spec.container.mounts.iter();
-    mounts.any(|mount| {
-        !mount.read_only && mount.kind() != MountKind::Tmpfs && !docker_socket::is_socket(&mount.source)
-    })
+    task.spec.container.mounts.iter().any(is_writable)
+}
+
+fn is_writable(mount: &Mount) -> bool {
+    !mount.read_only && mount.kind() != MountKind::Tmpfs && !docker_socket::is_socket(&mount.source)
 }
 
 /// Whether a move, a failover, a restore or a user's choice has given the task other data than it runs on.
@@ -41,6 +42,37 @@ fn has_other_data(state: &ClusterState, task: &Task) -> bool {
         || local_volumes::is_stopped_by_move(state, task)
 }
 
+/// The kept tasks that would have been removed if their agent were there.
+pub fn removed(state: &ClusterState) -> Vec<&Task> {
+    let kept = state.nodes.values().flat_map(|node| &node.kept_tasks);
+    let tasks = kept.filter_map(|id| state.tasks.get(id)).map(|task| &**task);
+    tasks
+        .filter(|task| task.desired_state >= TaskState::Remove && state.is_kept(task))
+        .collect()
+}
+
+/// Whether `new` takes the slot of `old`, and mounts its data. A service that is removed and created again has
+/// another id, but the same name.
+pub fn succeeds(new: &Task, old: &Task) -> bool {
+    let is_mounted = |source: &str| {
+        new.spec
+            .container
+            .mounts
+            .iter()
+            .any(|mount| mount.source == source)
+    };
+    let mut written = old
+        .spec
+        .container
+        .mounts
+        .iter()
+        .filter(|mount| is_writable(mount));
+    new.service.name == old.service.name
+        && new.slot == old.slot
+        && !new.preassigned
+        && written.any(|mount| !mount.source.is_empty() && is_mounted(&mount.source))
+}
+
 /// The node's tasks that are kept if they run.
 fn candidates<'a>(state: &'a ClusterState, node: &'a Node) -> impl Iterator<Item = &'a Task> {
     let is_released = node.has_left || node.spec.availability() == Availability::Drain;
@@ -48,7 +80,6 @@ fn candidates<'a>(state: &'a ClusterState, node: &'a Node) -> impl Iterator<Item
     tasks.filter(move |task| {
         !is_released
             && (node.state() != NodeState::Down || state.is_kept(task))
-            && task.desired_state < TaskState::Remove
             && holds_data(state, task)
             && !has_other_data(state, task)
     })
@@ -64,8 +95,8 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// Returns the tasks to ask for. `silent` has the indexes of the nodes whose kernel responds, but whose agent
-    /// does not. An agent that only restarts is back before its tasks are asked for.
+    /// Returns the tasks to probe. `silent` has the indexes of the nodes whose kernel responds, but whose agent
+    /// does not. An agent that only restarts is back before its tasks are probed.
     pub fn tasks_to_probe<'a>(
         &mut self,
         state: &'a ClusterState,

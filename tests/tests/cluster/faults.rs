@@ -144,7 +144,10 @@ fn rejoining_manager_does_not_disrupt_the_leader(cluster: &Cluster) -> Result<()
     let reported = swarm::wait_for_finding(victim, "session", DEFAULT_TIMEOUT);
     let is_advised = until("a remedy for its own network", DEFAULT_TIMEOUT, || {
         let status = victim.skep(&["status", "--all"])?;
-        ensure!(status.contains("fix the network of this node first"), "{status}");
+        ensure!(
+            status.contains("check the network of this node first"),
+            "{status}"
+        );
         Ok(Some(()))
     });
     check_fault(victim, "no manager responds", Repair::By(&|| victim.heal()))?;

@@ -276,7 +276,7 @@ fn drain_waits_until_the_tasks_have_moved(fixture: &Fixture) -> Result<()> {
             .node(3)
             .docker_ok(&["ps", "--quiet", "--filter=label=com.docker.swarm.task"])?;
         ensure!(replicas == "3/3" && left.is_empty(), "{replicas}, {left}");
-        ensure!(output.contains("tied.1 is stopped until"), "{output}");
+        ensure!(output.contains("tied.1 waits until"), "{output}");
         Ok(())
     })();
     fixture.docker(&["node", "update", "--availability=active", name])?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Service, Task};
 use skep_client::{escape, get, post};
 use skep_host::{say, say_error};
-use skep_model::{NodeId, NodeState};
+use skep_model::{NodeId, NodeState, TaskState};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::flows::parse_duration;
@@ -36,7 +36,16 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let name = &node.description.hostname;
     let mut drain = Drain::new(node.id.clone());
     // With a history limit of 0, a stopped task is gone at once.
-    drain.note_tasks(&tasks(json!({"node": [node.id]})).await?);
+    let own = tasks(json!({"node": [node.id]})).await?;
+    // On a node that is down, the managers want only the tasks that they know to be running.
+    let is_kept =
+        |task: &Task| task.status.state == TaskState::Running && task.desired_state != TaskState::Shutdown;
+    if node.status.state == NodeState::Down && own.iter().any(is_kept) {
+        bail!(
+            "{name} is not drained: tasks with data run there, and only its agent can stop them. See 'skep status'"
+        );
+    }
+    drain.note_tasks(&own);
     set_drained(&node.id).await?;
     let mut shown = String::new();
     let mut last = String::from("no manager has responded");
@@ -103,7 +112,7 @@ fn report(name: &str, progress: &Progress) {
     }
     for task in &progress.staying {
         say!(
-            "{task} is stopped until {name} is active again, because of its data or its constraints: skep explain {task}"
+            "{task} waits until {name} is active again, because of its data or its constraints: skep explain {task}"
         );
     }
 }

@@ -35,7 +35,7 @@ use crate::state::{AgentContext, MemberChannels};
 const RECOVERY_REMEDY: &str = "/usr/share/doc/skep/docs/guides/disaster-recovery.md explains what to do";
 /// The remedy for a node that reaches no other node. It steers users away from `--force-new-cluster`, which
 /// would create a second swarm if the other managers still work.
-const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see /usr/share/doc/skep/docs/guides/disaster-recovery.md";
+const ISOLATED_REMEDY: &str = "check the network of this node first: no other agent responds. If its network works, start the managers that are down. Only if they are lost for good, see /usr/share/doc/skep/docs/guides/disaster-recovery.md";
 const CUT_OFF_REMEDY: &str = "open TCP 2377 between this manager and the others, in both directions. The swarm works, and needs no recovery";
 const NO_QUORUM_REMEDY: &str = "run `skep status` on the other managers. If they have a leader, open TCP 2377 between them and this manager. Otherwise start the managers that are down. Only if more than half of them are lost for good, see /usr/share/doc/skep/docs/guides/disaster-recovery.md";
 const RECONNECT_REMEDY: &str =

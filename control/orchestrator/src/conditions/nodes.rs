@@ -119,7 +119,7 @@ fn lacks_agent(state: &ClusterState, node: &Node) -> Finding {
     );
     let advice = unless_locked(state, &node.id, advice).or_last_resort(
         format!("if Skep cannot run on {name}, and you have stopped its containers or cut it off, release the tasks"),
-        "their connections, and the protection from a second writer",
+        "their connections, and the protection from a second writer. A pinned task then runs nowhere",
         format!("docker node update --availability drain {reference}"),
     );
     Finding::warning(FindingId::NodeDown, text, advice)
@@ -182,7 +182,12 @@ pub fn managers(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let silent = swarm_summary::managers(state).filter(|node| !reachable.contains(&node.raft_id));
     let names = silent.map(node_name).collect::<Vec<_>>().join(", ");
     let text = format!("{good} of {all} managers are reachable, and changes need {needed}. Silent: {names}");
+    let has_autolock = state
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| !cluster.unlock_key.is_empty());
     let advice = match good >= needed {
+        _ if has_autolock => "start them again, and run docker swarm unlock on each that has restarted",
         true => "start them again, or make other nodes managers with docker node promote",
         false => "start them again",
     };

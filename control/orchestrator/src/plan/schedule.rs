@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::round::{MAX_STEPS_PER_ROUND, Round};
-use crate::imported_services;
 use crate::scheduler::decision_tree::{DecisionTree, NodeRank};
 use crate::scheduler::filter::{self, Filter, TaskFilters};
 use crate::scheduler::node_info::NodeInfo;
@@ -22,6 +21,7 @@ use crate::task_failures::FailureTracker;
 use crate::volume_data::records::lookup::{self, LocalMount};
 use crate::volume_data::records::{duplicates, pins};
 use crate::volume_data::{directory_pins, local_volumes};
+use crate::{imported_services, kept_tasks};
 
 pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], failures: &FailureTracker) {
     let is_pending = |task: &&Task| task.status.state == TaskState::Pending;
@@ -38,6 +38,14 @@ pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], fail
     }
     if pending.is_empty() {
         return;
+    }
+    for old in kept_tasks::removed(round.state) {
+        let node = round.state.name_of_node(&old.node_id);
+        for task in pending.extract_if(.., |task| kept_tasks::succeeds(task, old)) {
+            let reason =
+                format!("waiting for the agent of node {node}, where the slot's old task still runs");
+            explain(round, task, reason);
+        }
     }
     // Imported tasks that are pinned to their old nodes go first, so that other tasks do not take the
     // resources of these nodes.

@@ -45,11 +45,11 @@ fn max_attempts(service: &Service) -> u64 {
 }
 
 /// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or
-/// is on a node that is down. If that node comes back, it stops the container as soon as it receives its
+/// is lost with its node. If that node comes back, it stops the container as soon as it receives its
 /// assignments.
 fn delete_removed(round: &mut Round, slot: &[&Task]) {
     for task in slot.iter().filter(|t| t.desired_state >= TaskState::Remove) {
-        let is_stopped = !is_assigned(task) || has_ended(task) || !round.state.may_run(&task.node_id);
+        let is_stopped = !is_assigned(task) || has_ended(task) || round.state.is_task_lost(task);
         if is_stopped {
             round.add_step(TaskAction::Delete(task.id.clone()));
         }

@@ -207,8 +207,6 @@ fn a_user_can_release_the_tasks() {
         ("node drain n1", &["n2"][..]),
         ("node drain n1;node active n1", &["n2"]),
         ("node rm n1", &["n2"]),
-        ("service update db --replicas 0", &[]),
-        ("service rm db", &[]),
     ] {
         let mut leader = Leader::with("--bind /srv");
         leader.lose_agent();
@@ -217,6 +215,51 @@ fn a_user_can_release_the_tasks() {
         }
         assert_eq!(leader.nodes(), nodes, "{script}");
         assert!(!leader.findings().contains("keep running"), "{script}");
+    }
+}
+
+#[test]
+fn a_removed_task_holds_back_only_its_successor() {
+    let scaled = "service update db --replicas 0;service update db --replicas 1";
+    let created = |options| format!("service rm db;service create new --name {options}");
+    for (script, waits) in [
+        (scaled.to_string(), true),
+        (created("db --bind /srv"), true),
+        (created("db"), false),
+        (created("db --bind /other"), false),
+        (created("db --bind /srv --global"), false),
+        (created("web --bind /srv"), false),
+        ("service update db --replicas 2".to_string(), false),
+    ] {
+        // The task ends with its agent's return, or without it.
+        for does_agent_return in [true, false] {
+            let mut leader = Leader::with("--bind /srv");
+            let running = |leader: &Leader| {
+                let tasks = leader.world.state.tasks.values();
+                tasks
+                    .filter(|task| should_run(task) && task.status.state == TaskState::Running)
+                    .count()
+            };
+            leader.lose_agent();
+            for line in script.split(';') {
+                leader.run(line).wait(20);
+            }
+            assert_eq!(running(&leader) == 0, waits, "{script}");
+            assert!(leader.findings().contains("of db keep running"), "{script}");
+            match does_agent_return {
+                true => leader.restart_agent(),
+                false => {
+                    leader.do_tasks_reply = false;
+                    leader.wait(20)
+                }
+            };
+            assert!(running(&leader) > 0, "{script}");
+            let mut tasks = leader.world.state.tasks.values();
+            assert!(
+                tasks.all(|task| task.desired_state < TaskState::Remove),
+                "{script}"
+            );
+        }
     }
 }
 

@@ -450,7 +450,10 @@ fn service_command(world: &mut World, verb: &str, name: &str, words: &[&str]) ->
     let version = known.as_ref().map_or(0, |s| s.meta.version);
     let mut spec = known.map_or_else(|| service_spec(name, 1), |s| s.spec.clone());
     for (option, value) in options(words) {
-        set(&mut spec, option, value);
+        match option {
+            "name" => spec.name = value.into(),
+            _ => set(&mut spec, option, value),
+        }
     }
     let change = match verb {
         "create" => Change::CreateService(CreateService { id: id.into(), spec }),
