@@ -1,10 +1,12 @@
 //! Tests that running tasks do not notice a restart or an upgrade of the agent. One machine.
 
+use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::{Test, slow};
-use skep_tests::{Machine, Machines, SessionKind, swarm};
+use skep_tests::{Machine, Machines, SessionKind, command, swarm};
 
 use super::docker_stop::wait_for;
 use super::{DEFAULT_TIMEOUT, install};
@@ -12,20 +14,35 @@ use super::{DEFAULT_TIMEOUT, install};
 pub const TESTS: &[Test<Machines>] = &[
     slow("agent_restarts_fail_no_lookup", lookups),
     slow("agent_restarts_end_no_proxied_connection", proxied_connections),
+    slow("agent_restarts_end_no_exec", exec),
+    slow(
+        "agent_restarts_free_the_ports_of_ended_containers",
+        ended_container,
+    ),
     slow("agent_restarts_keep_a_manager_unlocked", autolock),
     slow("agent_restarts_wait_for_valid_settings", invalid_settings),
     slow("agent_restarts_need_no_docker_package", without_docker),
 ];
 
-/// systemd refuses a sixth start within 10 s, unless the unit is reset.
-const RESTART: &str = "systemctl reset-failed skep; systemctl restart skep";
+const RESTART: &str = "systemctl restart skep";
 const DEPLOY: &str = "docker swarm init
 docker network create --driver overlay --attachable app
 docker service create --quiet --name web --network app skep-test";
-/// Prints one line for each lookup. glibc does not repeat a query, so each one that is lost shows.
-const RUN_CLIENT: &str = "docker run --detach --name client --network app \
-    --env RES_OPTIONS='attempts:1 timeout:20' busybox \
-    sh -c 'while :; do wget -q -O /dev/null http://web/ && echo found; sleep 0.02; done'";
+/// The loop's body for the resolvers of glibc, musl and Go. Each prints one line for a lookup.
+const CLIENTS: [(&str, &str); 3] = [
+    ("glibc", "wget -q -O /dev/null http://web/ && echo found"),
+    ("musl", "/host/lookup"),
+    (
+        "go",
+        "/usr/bin/docker --host tcp://web:80 kill any >/dev/null && echo found || echo bad address",
+    ),
+];
+/// No resolver repeats a query, so each one that is lost shows.
+const RUN_CLIENT: &str = "docker run --detach --network app --dns-option attempts:1 --dns-option timeout:20 \
+    --env GODEBUG=netdns=go -v /root:/host:ro -v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
+const MUSL_CLIENT: &str = r#"#include <netdb.h>
+#include <stdio.h>
+int main(void) { struct addrinfo *list; puts(getaddrinfo("web", 0, 0, &list) ? "bad address" : "found"); }"#;
 const WITHOUT_STORE: &str = r"mkdir /run/systemd/system/skep.service.d; cd /run/systemd/system/skep.service.d
 printf '[Service]\nFileDescriptorStoreMax=0\n' >store.conf; systemctl daemon-reload";
 /// The clients of port 7070 go through the proxy of host ports.
@@ -46,31 +63,50 @@ fn agent(machine: &Machine) -> Result<String> {
 
 fn lookups(machines: &Machines) -> Result<()> {
     let machine = machines.machine(1);
-    machine.sh(RUN_CLIENT)?;
+    let dir = tempfile::tempdir()?;
+    fs::write(dir.path().join("lookup.c"), MUSL_CLIENT)?;
+    let mut compile = Command::new("musl-gcc");
+    compile
+        .args(["-static", "-o", "lookup", "lookup.c"])
+        .current_dir(&dir);
+    command::run(&mut compile, DEFAULT_TIMEOUT)?.ok()?;
+    machine.put(&dir.path().join("lookup"), "/root/lookup")?;
+    machine.sh("chmod +x /root/lookup")?;
+    for (name, lookup) in CLIENTS {
+        machine.sh(&format!(
+            "{RUN_CLIENT} --name {name} busybox sh -c 'while :; do {lookup}; sleep 0.02; done'"
+        ))?;
+    }
     for script in [RESTART, RESTART, "dpkg --install /root/skep-next.deb"] {
         let before = agent(machine)?;
         machine.sh(script)?;
         ensure!(agent(machine)? != before, "no restart: {script}");
-        let lines = machine.sh("docker logs client | wc -l")?;
-        wait_for(
-            machine,
-            &format!("test $(docker logs client | wc -l) -gt $(({lines} + 5))"),
-        )?;
+        for (name, _) in CLIENTS {
+            let lines = machine.sh(&format!("docker logs {name} | wc -l"))?;
+            wait_for(
+                machine,
+                &format!("test $(docker logs {name} | wc -l) -gt $(({lines} + 5))"),
+            )?;
+        }
     }
-    let results = machine.sh("docker logs client 2>&1 | sort --unique")?;
-    ensure!(results == "found", "{results}");
+    for (name, _) in CLIENTS {
+        let results = machine.sh(&format!("docker logs {name} 2>&1 | sort --unique"))?;
+        ensure!(results == "found", "{name}: {results}");
+    }
     // systemd must not keep a namespace alive.
     wait_for(
         machine,
         "systemctl show --property NFileDescriptorStore skep | grep =0",
     )?;
 
-    // The control shows that this client notices a closed socket.
+    // The control shows that the clients notice a closed socket.
     machine.sh(&format!(
         "{WITHOUT_STORE}; {RESTART}; rm store.conf; systemctl daemon-reload"
     ))?;
-    wait_for(machine, "docker logs client 2>&1 | grep 'bad address'")?;
-    machine.sh("docker rm --force client").map(drop)
+    for (name, _) in CLIENTS {
+        wait_for(machine, &format!("docker logs {name} 2>&1 | grep 'bad address'"))?;
+    }
+    machine.sh("docker rm --force glibc musl go").map(drop)
 }
 
 fn proxied_connections(machines: &Machines) -> Result<()> {
@@ -96,13 +132,43 @@ fn proxied_connections(machines: &Machines) -> Result<()> {
 
     // The control shows that these clients pass the proxy.
     let control = start(SessionKind::Echo)?;
-    machine.sh("systemctl reset-failed skep; systemctl stop skep; systemctl start skep")?;
+    machine.sh("systemctl stop skep; systemctl start skep")?;
     control.end()?;
     ensure!(
         control.finish()?.iter().all(|session| !session.ok),
         "a stop ended no connection"
     );
     wait_for(machine, "docker service rm proxied")
+}
+
+/// The docker CLI takes the end of the connection for the end of the command, and would exit with 0.
+fn exec(machines: &Machines) -> Result<()> {
+    let machine = machines.machine(1);
+    let output = machine.sh(&format!(
+        "docker run --detach --name box busybox sleep 1d >/dev/null
+        docker exec box sh -c 'touch /begun; until test -e /end; do sleep 0.1; done; echo whole' &
+        until docker exec box test -e /begun; do sleep 0.1; done
+        {RESTART}; docker exec box touch /end; wait $!; docker rm --force box >/dev/null"
+    ))?;
+    ensure!(output == "whole", "{output}");
+    Ok(())
+}
+
+/// Docker gives up telling the driver after 45 s.
+fn ended_container(machines: &Machines) -> Result<()> {
+    let machine = machines.machine(1);
+    wait_for(
+        machine,
+        "docker run --detach --name plain --network app --publish 8084:80 skep-test",
+    )?;
+    machine.sh("systemctl stop skep; docker kill plain || true")?;
+    let state = "docker inspect --format '{{.State.Status}}' plain | grep exited";
+    wait_for(machine, state)?;
+    machine.sh("systemctl start skep")?;
+    swarm::wait_for_nodes(machine, 1, DEFAULT_TIMEOUT)?;
+    wait_for(machine, "docker start plain")?;
+    wait_for(machine, "curl --max-time 2 http://127.0.0.1:8084/")?;
+    machine.sh("docker rm --force plain").map(drop)
 }
 
 fn autolock(machines: &Machines) -> Result<()> {
