@@ -38,7 +38,6 @@ check_needs() {
 	dockerd the Docker Engine, see https://docs.docker.com/engine/install
 	iptables usually in the package iptables
 	nft usually in the package nftables
-	nsenter usually in the package util-linux
 	END
 	[ -z "$missing" ] || fail "nothing was changed. This host lacks:$missing"
 	"$here/files/usr/bin/skep" --version >/dev/null ||

@@ -8,6 +8,7 @@ pub(crate) mod netlink_socket;
 pub(crate) mod nft;
 pub(crate) mod nft_table;
 pub(crate) mod port_owner;
+pub mod server_sockets;
 pub mod sysctl;
 pub mod tcp_diag;
 #[cfg(test)]

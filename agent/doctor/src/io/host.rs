@@ -29,11 +29,7 @@ use crate::core::host::Facts;
 
 const BPFFS: &str = "/sys/fs/bpf";
 /// Commands that the agent runs, and the packages that provide them.
-const REQUIRED_COMMANDS: [(&str, &str); 3] = [
-    ("nft", "nftables"),
-    ("iptables", "iptables"),
-    ("nsenter", "util-linux"),
-];
+const REQUIRED_COMMANDS: [(&str, &str); 2] = [("nft", "nftables"), ("iptables", "iptables")];
 /// Process names of time services, truncated to the kernel's 15 characters.
 const TIME_SERVICES: [&str; 9] = [
     "chronyd",

@@ -3,46 +3,34 @@
 //! wait for ports to open and for connections to end.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 
 use skep_common::socket_table::{
     self, CLOSE, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, LAST_ACK, LISTEN, SYN_RECV, Socket,
 };
 
-/// The sockets of one network namespace.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sockets {
-    /// Ports that accept connections from outside the container.
-    pub listening: BTreeSet<u16>,
-    /// The number of incoming connections that still have data to exchange, or data that the client has not
-    /// acknowledged. An unacknowledged FIN alone does not count, because a vanished client would then delay
-    /// the task's shutdown by two minutes (`tcp_orphan_retries`).
-    pub open_connections: usize,
-}
-
-/// Parses the IPv4 and IPv6 socket tables. Skips lines that describe no socket.
-pub fn parse(tcp: &str, tcp6: &str) -> Sockets {
+/// Counts the incoming connections in the IPv4 and IPv6 socket tables that still have data to exchange, or data
+/// that the client has not acknowledged. An unacknowledged FIN alone does not count, because a vanished client
+/// would then delay the task's shutdown by two minutes (`tcp_orphan_retries`).
+pub fn open_connections(tcp: &str, tcp6: &str) -> usize {
     let sockets = Vec::from_iter([tcp, tcp6].into_iter().flat_map(socket_table::parse));
-    let listeners = sockets.iter().filter(|socket| socket.state == LISTEN);
-    let all = ports(listeners.clone().copied());
-    Sockets {
-        open_connections: sockets.iter().filter(|socket| is_served(socket, &all)).count(),
-        listening: ports(listeners.copied().filter(is_exposed)),
-    }
+    let listening = ports(sockets.iter().filter(|socket| socket.state == LISTEN).copied());
+    sockets
+        .iter()
+        .filter(|socket| is_served(socket, &listening))
+        .count()
 }
 
-/// Returns the ports in one TCP or UDP table that accept clients from outside the container.
-pub fn server_ports(table: &str) -> BTreeSet<u16> {
-    ports(servers(table).filter(is_exposed))
+/// Returns the servers in one TCP or UDP table.
+pub fn servers(table: &str) -> Vec<Socket> {
+    let sockets = socket_table::parse(table);
+    sockets
+        .filter(|socket| matches!(socket.state, LISTEN | CLOSE))
+        .collect()
 }
 
-/// Returns the ports of the servers in one TCP or UDP table that are bound to exactly this address.
-pub fn server_ports_at(table: &str, address: Ipv4Addr) -> BTreeSet<u16> {
-    ports(servers(table).filter(|socket| socket.local.ip() == address))
-}
-
-fn servers(table: &str) -> impl Iterator<Item = Socket> {
-    socket_table::parse(table).filter(|socket| matches!(socket.state, LISTEN | CLOSE))
+/// Returns the ports of the servers that accept clients from outside the container.
+pub fn exposed_ports(servers: &[Socket]) -> BTreeSet<u16> {
+    ports(servers.iter().copied().filter(is_exposed))
 }
 
 pub(super) fn ports(sockets: impl Iterator<Item = Socket>) -> BTreeSet<u16> {
@@ -50,7 +38,7 @@ pub(super) fn ports(sockets: impl Iterator<Item = Socket>) -> BTreeSet<u16> {
 }
 
 /// Whether peers outside the container can reach the socket's address.
-pub(super) fn is_exposed(socket: &Socket) -> bool {
+fn is_exposed(socket: &Socket) -> bool {
     !socket.local.ip().is_loopback()
 }
 
@@ -92,16 +80,17 @@ mod tests {
     #[test]
     #[cfg(target_endian = "little")]
     fn finds_open_inbound_connections() {
-        let sockets = parse(TCP, TCP6);
-        assert_eq!(sockets.listening, BTreeSet::from([80, 8080]));
+        let listening = [TCP, TCP6].map(|table| exposed_ports(&servers(table)));
+        assert_eq!(listening, [[80].into(), [8080].into()]);
         assert_eq!(
-            sockets.open_connections, 4,
+            open_connections(TCP, TCP6),
+            4,
             "neither what is over but for its end, nor what the task opened itself, nor its talk with itself"
         );
     }
 
     #[test]
     fn invalid_input_is_ignored() {
-        assert_eq!(parse("", "a b c\n 1: zz:50 x 0A\n"), Sockets::default());
+        assert_eq!(open_connections("", "a b c\n 1: zz:50 x 0A\n"), 0);
     }
 }

@@ -1,7 +1,6 @@
 //! Builds and reads the messages of sock_diag(7), which say when each TCP connection last carried data, and
 //! how much. `/proc/net/tcp` lacks both.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use netlink_packet_sock_diag::{IPPROTO_TCP, SockDiagMessage};
 use skep_common::socket_table::{LISTEN, Socket};
 
 use super::netlink_message;
-use super::proc_net_tcp::{is_exposed, is_served, ports};
+use super::proc_net_tcp::{is_served, ports};
 
 /// An incoming TCP connection of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,17 +65,12 @@ impl Dump {
         })
     }
 
-    /// Returns the ports that accept clients from outside the container.
-    pub fn server_ports(&self) -> BTreeSet<u16> {
-        ports(self.listeners().filter(is_exposed))
-    }
-
-    fn listeners(&self) -> impl Iterator<Item = Socket> {
+    pub fn listeners(&self) -> impl Iterator<Item = Socket> {
         let sockets = self.0.iter().map(|(socket, _)| *socket);
         sockets.filter(|socket| socket.state == LISTEN)
     }
 
-    /// Returns the connections that [`super::proc_net_tcp::Sockets::open_connections`] counts.
+    /// Returns the connections that [`super::proc_net_tcp::open_connections`] counts.
     pub fn connections(&self) -> Vec<Connection> {
         let listening = ports(self.listeners());
         let served = self.0.iter().filter(|(socket, _)| is_served(socket, &listening));

@@ -1,20 +1,18 @@
 //! Inspects the listening sockets of containers in the background, because socket tables can be large.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use skep_common::FileError;
 use skep_common::watch_channel::publish;
-use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::ports::Port;
-use crate::core::proc_net_tcp::server_ports;
-use crate::io::{namespace, tcp_diag};
+use crate::io::namespace;
 
 /// How often listening sockets are checked. A server may open its ports long after its container has started.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -80,26 +78,4 @@ async fn check<T>(
             return;
         }
     }
-}
-
-/// Reads the ports that accept clients from a socket table of the calling thread's namespace, such as `tcp6`.
-///
-/// # Errors
-/// When the table cannot be read.
-pub fn read_server_ports(table: &str) -> Result<BTreeSet<u16>, FileError> {
-    // A TCP table in /proc takes milliseconds, because the kernel searches the connections of all namespaces.
-    let listed = match table {
-        "tcp" => Some(tcp_diag::server_ports(libc::AF_INET)),
-        "tcp6" => Some(tcp_diag::server_ports(libc::AF_INET6)),
-        _ => None,
-    };
-    match listed {
-        Some(Ok(ports)) => return Ok(ports),
-        Some(Err(error)) => tracing::debug!(error = %chain(&error), "cannot list sockets through sock_diag"),
-        None => {}
-    }
-    let path = Path::new("/proc/thread-self/net").join(table);
-    // A kernel without IPv6 has no tables for it.
-    let text = default_if_not_found(fs::read_to_string(&path)).on_file("read", &path)?;
-    Ok(server_ports(&text))
 }

@@ -1,6 +1,7 @@
 //! Runs the `nft` command with a deadline, on the node and inside containers. The errors "nft timed out" and
 //! "nft refused to" come from here. Each feature builds its own scripts.
 
+use std::io;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -8,6 +9,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use crate::core::tool_output::first_error;
+use crate::io::namespace::run_at_path;
 use crate::io::tool_error::ToolError;
 use crate::io::tool_timeout::TOOL_TIMEOUT;
 
@@ -31,17 +33,8 @@ pub(crate) async fn has_chain(family: &str, table: &str, chain: &str) -> Result<
 pub(crate) async fn list_ruleset() -> Result<String, ToolError> {
     let operation = "list the host's rules";
     let mut nft = Command::new("nft");
-    nft.args(["--json", "--terse", "list", "ruleset"])
-        .kill_on_drop(true);
-    let output = TOOL_TIMEOUT
-        .run("nft", operation, nft.output())
-        .await?
-        .map_err(|source| ToolError::Run("nft", operation, source))?;
-    if !output.status.success() {
-        let message = first_error(&String::from_utf8_lossy(&output.stderr));
-        return Err(ToolError::Refused("nft", operation, message));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    nft.args(["--json", "--terse", "list", "ruleset"]);
+    run_inside(None, "nft", operation, nft, "").await
 }
 
 /// Runs a script in the network namespace of a container.
@@ -49,16 +42,11 @@ pub(crate) async fn list_ruleset() -> Result<String, ToolError> {
 /// # Errors
 /// When the namespace is gone, nft is missing, or nft refuses the script.
 pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), ToolError> {
-    let mut nft = command_inside(namespace, "nft");
+    let mut nft = Command::new("nft");
     nft.args(["-f", "-"]);
-    run_with_input("nft", operation, nft, script).await
-}
-
-/// Returns a command that runs `program` in the network namespace of a container.
-pub(crate) fn command_inside(namespace: &Path, program: &str) -> Command {
-    let mut nsenter = Command::new("nsenter");
-    nsenter.arg(format!("--net={}", namespace.display())).arg(program);
-    nsenter
+    run_inside(Some(namespace), "nft", operation, nft, script)
+        .await
+        .map(drop)
 }
 
 /// Like [`run`], but returns `false` if nft refuses the command.
@@ -84,17 +72,34 @@ pub(crate) async fn run(operation: &'static str, arguments: &[&str], input: &str
 pub(crate) async fn run_with_input(
     tool: &'static str,
     operation: &'static str,
-    mut command: Command,
+    command: Command,
     input: &str,
 ) -> Result<(), ToolError> {
+    run_inside(None, tool, operation, command, input).await.map(drop)
+}
+
+/// Like [`run_with_input`], but in a container's network namespace if one is given. Returns the output.
+pub(crate) async fn run_inside(
+    namespace: Option<&Path>,
+    tool: &'static str,
+    operation: &'static str,
+    mut command: Command,
+    input: &str,
+) -> Result<String, ToolError> {
     let run_error = |source| ToolError::Run(tool, operation, source);
-    let mut child = command
+    command
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(run_error)?;
+        .kill_on_drop(true);
+    // A child starts in the namespace of the thread that spawns it.
+    let child = match namespace {
+        Some(path) => run_at_path(path, || command.spawn())
+            .map_err(io::Error::other)
+            .flatten(),
+        None => command.spawn(),
+    };
+    let mut child = child.map_err(run_error)?;
     let stdin = child.stdin.take();
     let writing = async {
         match stdin {
@@ -108,7 +113,8 @@ pub(crate) async fn run_with_input(
     // Report an error from writing the script only if nft succeeded. If nft refuses a script and exits early,
     // its own message is more useful than "broken pipe".
     if output.status.success() {
-        return written.map_err(run_error);
+        written.map_err(run_error)?;
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let printed = String::from_utf8_lossy(&output.stderr);
     tracing::debug!(operation, %printed, "{tool} refused");

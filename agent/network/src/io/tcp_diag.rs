@@ -1,9 +1,9 @@
 //! Queries the kernel for the TCP sockets in a container's network namespace. See `core/tcp_diag.rs`.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use skep_common::socket_table::Socket;
 use skep_common::{FileContext, FileError};
 
 use super::namespace::run_at_path;
@@ -27,17 +27,17 @@ fn dump() -> io::Result<Vec<Connection>> {
     Ok(dump.connections())
 }
 
-/// Returns the TCP ports of an address family that accept outside clients in the calling thread's namespace.
+/// Returns the listening TCP sockets of an address family in the calling thread's namespace.
 ///
 /// # Errors
 /// The kernel lacks `CONFIG_INET_TCP_DIAG`.
-pub fn server_ports(family: i32) -> io::Result<BTreeSet<u16>> {
+pub fn listeners(family: i32) -> io::Result<Vec<Socket>> {
     let socket = netlink_socket::open(libc::NETLINK_SOCK_DIAG)?;
     let mut dump = Dump::default();
     netlink_socket::exchange(&socket, &request_listeners(family as u8), |datagram| {
         dump.add(datagram)
     })?;
-    Ok(dump.server_ports())
+    Ok(dump.listeners().collect())
 }
 
 #[cfg(test)]
@@ -46,6 +46,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::core::proc_net_tcp::exposed_ports;
     use crate::io::test_namespace;
 
     #[test]
@@ -54,9 +55,9 @@ mod tests {
         let ports = test_namespace::run("", || {
             let addresses = ["0.0.0.0:80", "127.0.0.1:81", "[::]:82", "[::1]:83"];
             let _listeners = addresses.map(|address| TcpListener::bind(address).unwrap());
-            [libc::AF_INET, libc::AF_INET6].map(|family| server_ports(family).unwrap())
+            [libc::AF_INET, libc::AF_INET6].map(|family| exposed_ports(&listeners(family).unwrap()))
         });
-        assert_eq!(ports, [BTreeSet::from([80]), BTreeSet::from([82])]);
+        assert_eq!(ports, [[80].into(), [82].into()]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 pub(crate) mod incremental;
 pub(crate) mod order;
+pub(crate) mod pacing;
 pub(crate) mod schedule;
 pub(crate) mod service_index;
 pub(crate) mod step_run;

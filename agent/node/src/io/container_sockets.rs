@@ -1,30 +1,41 @@
-//! Reads a container's TCP sockets from procfs, through one of its processes.
+//! Reads a container's TCP sockets through one of its processes.
 //! `agent/network/src/core/proc_net_tcp.rs` decides which sockets count as listening ports or open
 //! connections.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
 use skep_common::blocking::blocking;
-use skep_common::default_if_not_found;
-use skep_network::core::proc_net_tcp::{Sockets, parse};
+use skep_common::{FileError, default_if_not_found};
+use skep_network::core::proc_net_tcp;
+use skep_network::io::server_sockets;
 use tokio::time::{Instant, sleep};
 
-/// The pause after a read is at least this multiple of its duration. A read takes milliseconds even on a fast
-/// host, because the kernel searches the connections of all namespaces.
+/// The pause after a read is at least this multiple of its duration. A read of the connections takes
+/// milliseconds even on a fast host, because the kernel searches those of all namespaces.
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// The sockets in the network namespace of the process.
+/// The ports that accept outside clients in the network namespace of the process.
+///
+/// # Errors
+/// When the process is gone.
+pub async fn listening_ports(pid: i64) -> Result<BTreeSet<u16>, FileError> {
+    blocking(move || server_sockets::tcp_ports(Path::new(&format!("/proc/{pid}/ns/net")))).await
+}
+
+/// The number of open incoming connections in the network namespace of the process.
 ///
 /// # Errors
 /// When the tables cannot be read: the process is gone.
-pub async fn read_for_process(pid: i64) -> io::Result<Sockets> {
+pub async fn open_connections(pid: i64) -> io::Result<usize> {
     blocking(move || {
         let tcp = fs::read_to_string(format!("/proc/{pid}/net/tcp"))?;
         // `net/tcp6` does not exist if the kernel has no IPv6.
         let tcp6 = default_if_not_found(fs::read_to_string(format!("/proc/{pid}/net/tcp6")))?;
-        Ok(parse(&tcp, &tcp6))
+        Ok(proc_net_tcp::open_connections(&tcp, &tcp6))
     })
     .await
 }

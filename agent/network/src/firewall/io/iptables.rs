@@ -338,7 +338,7 @@ async fn run(
     execute(tool, operation, command).await
 }
 
-pub(super) async fn execute(
+async fn execute(
     tool: &'static str,
     operation: &'static str,
     mut command: Command,

@@ -11,8 +11,9 @@ use skep_common::FileError;
 use crate::core::endpoint::Endpoints;
 use crate::core::ports::{Port, protocol_name};
 use crate::host_ports::core::ipv6::{Ipv6Forward, Ipv6Server, container_ports, forwards, routed_addresses};
-use crate::io::listener_watch::{Containers, ListenerWatch, read_server_ports};
+use crate::io::listener_watch::{Containers, ListenerWatch};
 use crate::io::namespace;
+use crate::io::server_sockets::read_server_ports;
 
 /// A global unicast address that stands for outside clients. Nothing is sent to it.
 const OUTSIDE: Ipv6Addr = Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1);

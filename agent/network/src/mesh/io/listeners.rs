@@ -6,8 +6,8 @@ use std::path::Path;
 use skep_common::FileError;
 
 use crate::core::ports::{Port, protocol_name};
-use crate::io::listener_watch::read_server_ports;
 use crate::io::namespace;
+use crate::io::server_sockets::read_server_ports;
 
 /// Returns the subset of `ports` for which the container has an IPv4 socket, but no IPv6 socket.
 ///

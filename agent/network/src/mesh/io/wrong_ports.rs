@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use crate::core::endpoint::ConnectedEndpoint;
 use crate::core::ports::{Port, protocol_name};
 use crate::core::problems::Problems;
-use crate::io::listener_watch::{Containers, ListenerWatch, read_server_ports};
+use crate::io::listener_watch::{Containers, ListenerWatch};
 use crate::io::namespace;
+use crate::io::server_sockets::read_server_ports;
 use crate::mesh::core::ipv6::backends;
 use crate::mesh::core::wrong_ports::{History, is_checked};
 

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use tokio::task::block_in_place;
+use tokio::time::{Instant, sleep_until};
 
 use crate::access::io::deny_list::{BanMaps, BanTable};
 use crate::bridges::io::outage::Outage;
@@ -24,6 +25,7 @@ use crate::overlay::io::egress_ipv6::EgressIpv6;
 use crate::peers::core::health::NodeHealth;
 use crate::reconciler::core::incremental::Incremental;
 use crate::reconciler::core::order::Input;
+use crate::reconciler::core::pacing::Pacing;
 use crate::reconciler::core::step_run::{Inputs, StepResult, StepRun};
 use crate::reconciler::io::channels::{ReconcilerRequest, Sinks, Sources, StopRequest};
 use crate::reconciler::io::runner::{Runner, Steps};
@@ -43,6 +45,11 @@ pub struct NetworkReconciler {
     /// The events since the last pass.
     events: Inputs,
     stop_request: Option<StopRequest>,
+    pacing: Pacing,
+    /// The origin of the times of `pacing`.
+    started_at: Instant,
+    /// Whether new assignments wait for the next pass.
+    has_delayed_assignments: bool,
 }
 
 /// The state that each feature keeps between the runs of its steps.
@@ -88,6 +95,9 @@ impl NetworkReconciler {
             incremental: Incremental::default(),
             events: Inputs::new(),
             stop_request: None,
+            pacing: Pacing::default(),
+            started_at: Instant::now(),
+            has_delayed_assignments: false,
         }
     }
 
@@ -146,10 +156,18 @@ impl NetworkReconciler {
 
 impl Steps for NetworkReconciler {
     async fn wait(&mut self) -> ControlFlow<()> {
+        let next_pass = self.started_at + self.pacing.next_pass();
         loop {
             let sources = &mut self.sources;
             tokio::select! {
-                Ok(()) = sources.desired.changed() => {}
+                Ok(()) = sources.desired.changed() => {
+                    // Other nodes send traffic to ended tasks until they are told.
+                    if sources.desired.borrow().ended_tasks == *self.values.ended_tasks.peek() && next_pass > Instant::now() {
+                        self.has_delayed_assignments = true;
+                        continue;
+                    }
+                }
+                () = sleep_until(next_pass), if self.has_delayed_assignments => {}
                 Ok(()) = sources.alive.changed() => {}
                 Ok(()) = sources.silent.changed() => {}
                 Ok(()) = sources.unreachable.changed() => {}
@@ -183,6 +201,7 @@ impl Steps for NetworkReconciler {
     }
 
     fn read_inputs(&mut self, changed: &mut Inputs) -> u64 {
+        self.has_delayed_assignments = false;
         let Self { sources, values, .. } = self;
         changed.append(&mut self.events);
         let desired = sources.desired.borrow_and_update().clone();
@@ -223,7 +242,10 @@ impl Steps for NetworkReconciler {
     }
 
     async fn run(&mut self, run: &mut StepRun) -> StepResult {
-        self.run_step(run).await
+        let start = Instant::now();
+        let result = self.run_step(run).await;
+        self.pacing.add_work(start.elapsed(), self.started_at.elapsed());
+        result
     }
 
     fn background_problems(&self) -> Problems {

@@ -45,11 +45,11 @@ struct StoppingTask<'a> {
 impl Source for StoppingTask<'_> {
     async fn has_connections(&self) -> bool {
         // If the process is gone, there is nothing to wait for.
-        let sockets = container_sockets::read_for_process(self.pid).await;
+        let open = container_sockets::open_connections(self.pid).await;
         let desired = self.worker.channels.desired.borrow();
         let task = desired.task(self.id);
         task.is_some_and(|task| task.drain != 0 && !uses_host_network(task))
-            && sockets.is_ok_and(|sockets| sockets.open_connections > 0)
+            && open.is_ok_and(|open| open > 0)
     }
 
     fn connections(&self) -> Vec<Connection> {

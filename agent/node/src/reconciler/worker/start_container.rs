@@ -219,11 +219,8 @@ impl Worker {
             }
             container_sockets::poll_while(LISTEN_POLL_INTERVAL, || async {
                 // If the process is gone, there is nothing to wait for.
-                container_sockets::read_for_process(pid)
-                    .await
-                    .is_ok_and(|sockets| {
-                        sockets.listening.is_empty() || ports.iter().any(|p| !sockets.listening.contains(p))
-                    })
+                let listening = container_sockets::listening_ports(pid).await;
+                listening.is_ok_and(|open| open.is_empty() || ports.iter().any(|port| !open.contains(port)))
             })
             .await;
         };
