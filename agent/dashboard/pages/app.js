@@ -63,7 +63,8 @@ function App() {
   }, []);
   const path = url.split("?")[0];
   const { view: View, name, title } = viewOf(path);
-  document.title = `${path === "/" && live.model ? headline(live.state, live.model) : title} – Skep`;
+  const isLive = live.status === "live";
+  document.title = `${live.status === "lost" ? "Disconnected" : path === "/" && isLive ? headline(live.state, live.model) : title} – Skep`;
   if (live.status === "login") return html`<${Login} />`;
   return html`
     <header class="bar">
@@ -73,9 +74,9 @@ function App() {
       </nav>
       <button class="seek" onClick=${() => setSearching(true)} aria-keyshortcuts="/">Search <kbd>/</kbd></button>
     </header>
-    ${live.status === "lost" && html`<p class="offline" role="status">The connection is lost. What you see may be old. Trying again …</p>`}
-    ${live.status === "live" && live.state?.swarm.health === "down" && html`<p class="offline" role="status">This manager has no leader. What you see may be old.</p>`}
-    <main ref=${main} tabindex="-1">
+    ${live.status === "lost" && html`<p class="offline" role="status">The connection is lost.${live.state && ` This is the swarm as of ${new Date(live.state.at).toLocaleString()}.`} Trying again …</p>`}
+    ${isLive && live.state?.swarm.health === "down" && html`<p class="offline" role="status">This manager has no leader. What you see may be old.</p>`}
+    <main ref=${main} tabindex="-1" class=${isLive ? "" : "stale"}>
       ${live.state ? html`<${View} key=${path} name=${name} query=${new URLSearchParams(url.split("?")[1])} />` : html`<${Waiting} />`}
     </main>
     ${live.state && html`<${Footer} />`}

@@ -1,6 +1,7 @@
 //! Draws traffic as arcs between the rows of the picture. Dropped packets are red.
 
 import { html, useEffect, useLayoutEffect, useRef } from "./vendor/preact-htm.js";
+import { headingId } from "./core/layout.js";
 import { rate } from "./core/words.js";
 import { live } from "./stream.js";
 import { memo, useLive } from "./parts.js";
@@ -37,8 +38,13 @@ const Arc = memo(({ path, width, appearance, text }) => html`<path class="arc ${
 
 function arcsOf(plan, model, edges, highlightedName) {
   const heights = new Map([["", OUTSIDE]]);
+  // The traffic of a collapsed stack ends at its heading.
+  for (const stack of model.stacks.filter((stack) => stack.isCollapsed)) {
+    const heading = plan.headings.find(({ id }) => id === headingId(stack.name));
+    for (const { name } of stack.services) heights.set(name, heading.y + heading.height / 2);
+  }
   plan.rows.forEach((row, at) => heights.set(model.services[at].name, row.y + row.height / 2));
-  const drawn = pairs(edges).filter((pair) => heights.has(pair.from) && heights.has(pair.to));
+  const drawn = pairs(edges).filter((pair) => heights.has(pair.from) && heights.has(pair.to) && heights.get(pair.from) !== heights.get(pair.to));
   const distance = (pair) => Math.abs(heights.get(pair.from) - heights.get(pair.to));
   const maxDistance = Math.max(1, ...drawn.map(distance));
   return drawn.map((pair) => {

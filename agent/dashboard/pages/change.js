@@ -1,70 +1,77 @@
 //! Controls that change a service: scale it, update its image, replace its tasks, or roll it back.
 
 import { html, useState } from "./vendor/preact-htm.js";
-import { request } from "./stream.js";
-import { imageName } from "./core/words.js";
-
-/** Fetches the service first, so that concurrent changes are not lost. */
-async function change(service, edit, query = "") {
-  const { Version, Spec } = await request(`/services/${service.id}`);
-  edit(Spec);
-  await request(`/services/${service.id}/update?version=${Version.Index}${query}`, Spec);
-}
-
-const scale = (count) => (spec) => {
-  spec.Mode.Replicated.Replicas = count;
-};
-const replace = (spec) => {
-  spec.TaskTemplate.ForceUpdate = (spec.TaskTemplate.ForceUpdate || 0) + 1;
-};
+import { live, request } from "./stream.js";
+import { useRequest } from "./parts.js";
+import { Confirm } from "./confirm.js";
+import { replace, rollBack, scale, setImage } from "./core/changes.js";
 
 export function Change({ service }) {
-  const [requested, setRequested] = useState(null);
-  const [image, setImage] = useState(null);
-  const [error, setError] = useState("");
-  const [isBusy, setBusy] = useState(false);
-  const act = async (edit, query) => {
-    setBusy(true);
-    setError("");
+  // An input has the user's `text`, and the `version` of the service at the first edit.
+  const [count, setCount] = useState(null);
+  const [image, setImageInput] = useState(null);
+  const [asked, ask] = useState(null);
+  const [{ error, warnings }, setResult] = useState({});
+  const [isSending, setSending] = useState(false);
+  const loadRollback = async () => ({ ...(await request(`/services/${service.id}/rollback`)), seen: service.version });
+  const { value: rollback, error: rollbackError } = useRequest(loadRollback, [service.id, service.version]);
+  const send = async ({ version, change }) => {
+    setSending(true);
     try {
-      await change(service, edit, query);
-      setRequested(null);
-      setImage(null);
+      const { Warnings } = await request(`/services/${service.id}/change`, { version, change });
+      setResult({ warnings: Warnings });
+      setCount(null);
+      setImageInput(null);
     } catch (error) {
-      setError(error.message);
+      setResult({ error: error.message });
+      // The next attempt is based on what the page shows then.
+      for (const set of [setCount, setImageInput]) set((input) => input && { text: input.text });
     }
-    setBusy(false);
+    setSending(false);
   };
-  const count = requested ?? service.desired;
-  const submit = (edit) => (event) => {
+  const propose = (make) => (event) => {
     event.preventDefault();
-    act(edit);
+    setResult({});
+    try {
+      const proposal = make();
+      if (proposal.question) ask(proposal);
+      else send(proposal);
+    } catch (error) {
+      setResult({ error: error.message });
+    }
   };
+  const onAnswer = (isConfirmed) => {
+    ask(null);
+    if (isConfirmed) send(asked);
+  };
+  const edited = (input, text) => ({ version: service.version, ...input, text });
+  const text = count?.text ?? String(service.desired);
+  const step = (by) => setCount(edited(count, String(Math.max(0, (Number.parseInt(text) || 0) + by))));
+  const isBusy = isSending || live.status !== "live";
+  const target = rollback?.seen === service.version && rollback.target;
   return html`<div class="change">
     ${
       service.mode === "replicated" &&
-      html`<form class="scale" onSubmit=${submit(scale(count))}>
-      <button type="button" aria-label="One task less" disabled=${count === 0} onClick=${() => setRequested(count - 1)}>−</button>
-      <input type="number" min="0" aria-label="Number of tasks" value=${count}
-        onInput=${(event) => setRequested(Math.max(0, event.target.valueAsNumber || 0))} />
-      <button type="button" aria-label="One task more" onClick=${() => setRequested(count + 1)}>+</button>
-      <button class="main" disabled=${isBusy || count === service.desired}>Scale</button>
+      html`<form class="scale" onSubmit=${propose(() => scale(service, edited(count, text)))}>
+      <button type="button" aria-label="One task less" disabled=${text === "0"} onClick=${() => step(-1)}>−</button>
+      <input inputmode="numeric" aria-label="Number of tasks" value=${text} onInput=${(event) => setCount(edited(count, event.target.value))} />
+      <button type="button" aria-label="One task more" onClick=${() => step(1)}>+</button>
+      <button class="main" disabled=${isBusy || text === String(service.desired)}>Scale</button>
     </form>`
     }
     ${
       image === null
-        ? html`<button onClick=${() => setImage(imageName(service.image))}>Update image</button>`
-        : html`<form class="image" onSubmit=${submit((spec) => {
-            spec.TaskTemplate.ContainerSpec.Image = image;
-          })}>
-          <input aria-label="Image" value=${image} onInput=${(event) => setImage(event.target.value)} />
-          <button class="main" disabled=${isBusy || !image || image === imageName(service.image)}>Update</button>
-          <button type="button" onClick=${() => setImage(null)}>Cancel</button>
+        ? html`<button onClick=${() => setImageInput(edited(null, service.image))}>Update image</button>`
+        : html`<form class="image" onSubmit=${propose(() => setImage(service, edited(image, image.text)))}>
+          <input aria-label="Image" value=${image.text} onInput=${(event) => setImageInput(edited(image, event.target.value))} />
+          <button class="main" disabled=${isBusy || image.text.trim() === service.image}>Update</button>
+          <button type="button" onClick=${() => setImageInput(null)}>Cancel</button>
         </form>`
     }
-    <button disabled=${isBusy} onClick=${() => act(replace)} title="Replaces all tasks with a rolling update">Replace tasks</button>
-    <button disabled=${isBusy || !service.update}
-      onClick=${() => act(() => {}, "&rollback=previous")} title="Restores the previous version of the service">Roll back</button>
+    ${service.mode !== "cron" && html`<button disabled=${isBusy} onClick=${propose(() => replace(service))}>Replace tasks</button>`}
+    <button disabled=${isBusy || !target} onClick=${propose(() => rollBack(service, target))} title=${rollback?.refusal || rollbackError}>Roll back</button>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
+    ${warnings?.map((warning) => html`<p class="warning" role="status">${warning}</p>`)}
+    ${asked && html`<${Confirm} question=${asked.question} onAnswer=${onAnswer} />`}
   </div>`;
 }

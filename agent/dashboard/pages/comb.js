@@ -160,6 +160,8 @@ export class Comb {
 
   /** Returns the rim, full and pale colours. */
   coloursOf({ to: { appearance, health } }) {
+    // The tasks of a crash loop spend most of their time waiting to restart.
+    if (appearance === "starts" && health === "error") return this.colours.failed;
     if (appearance === "starts" || appearance === "failed") return this.colours[appearance];
     return this.colours[appearance === "done" ? `done ${health}` : health];
   }

@@ -2,7 +2,7 @@
 
 import { html, useState } from "./vendor/preact-htm.js";
 import { request } from "./stream.js";
-import { Age, Command, useLive, useRequest } from "./parts.js";
+import { Age, Command, useLive, useRefreshable } from "./parts.js";
 
 const MAX_ROWS = 500;
 const PERIODS = { "1h": "Last hour", "24h": "Last day", "7d": "Last week" };
@@ -15,7 +15,7 @@ export function Connections() {
   const [since, setSince] = useState("24h");
   const [verdict, setVerdict] = useState("");
   const [term, setTerm] = useState("");
-  const { value, error } = useRequest(async () => {
+  const { value, error, refresh } = useRefreshable(async () => {
     const { flows, warnings } = await request(`/skep/flows/history?since=${since}`);
     return { rows: rowsOf(flows), warnings };
   }, [since]);
@@ -30,6 +30,7 @@ export function Connections() {
       <select aria-label="Period" value=${since} onChange=${(event) => setSince(event.target.value)}>
         ${Object.entries(PERIODS).map(([period, label]) => html`<option value=${period}>${label}</option>`)}
       </select>
+      ${refresh}
     </div>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
     ${value?.warnings.map((warning) => html`<p class="bad">${warning}</p>`)}
@@ -45,10 +46,10 @@ export function Connections() {
 }
 
 const Row = ({ row }) => html`<tr>
-    <td>${row.from}</td>
-    <td>${row.to}<small>${row.way}</small></td>
-    <td class=${row.verdict === "dropped" ? "bad" : ""}>${row.verdict}<small>${row.reason}</small></td>
-    <td class="number"><${Age} since=${row.at} /></td>
+    <td data-word="From">${row.from}</td>
+    <td data-word="To">${row.to}<small>${row.way}</small></td>
+    <td data-word="Verdict" class=${row.verdict === "dropped" ? "bad" : ""}>${row.verdict}<small>${row.reason}</small></td>
+    <td class="number" data-word="Last seen"><${Age} since=${row.at} /></td>
   </tr>`;
 
 function endName(end) {

@@ -3,6 +3,7 @@
 import { html, useState } from "./vendor/preact-htm.js";
 import { request, live } from "./stream.js";
 import { Command, ServiceName, useRequest, useLive } from "./parts.js";
+import { compare } from "./core/words.js";
 
 export function Cron() {
   useLive("swarm");
@@ -12,7 +13,7 @@ export function Cron() {
     () => request("/skep/cron"),
     [refreshCount, runs.map((service) => `${service.name}${service.running}${service.updated_at}`).join()],
   );
-  const services = value?.services || [];
+  const services = (value?.services || []).toSorted((a, b) => compare(a.service, b.service));
   return html`<div class="title"><h1>Cron</h1><p>Services that run by a schedule.</p></div>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
     ${
@@ -27,8 +28,12 @@ export function Cron() {
 function Schedule({ entry, refresh }) {
   const [errorMessage, setErrorMessage] = useState("");
   const { value } = useRequest(() => request(`/skep/cron/${encodeURIComponent(entry.service)}`), [entry.last?.time, entry.last?.state]);
-  const run = () =>
+  const run = (click) => {
+    // A double click starts one run.
+    if (click.detail > 1) return;
+    setErrorMessage("");
     request(`/skep/cron/${encodeURIComponent(entry.service)}/run`, { replace: false }).then(refresh, (error) => setErrorMessage(error.message));
+  };
   return html`<li>
     <h2><${ServiceName} name=${entry.service} /></h2>
     <p><code>${entry.schedule}</code> <span class="quiet">${entry.timezone}</span></p>
@@ -38,7 +43,7 @@ function Schedule({ entry, refresh }) {
       .reverse()
       .map((run) => html`<${Run} run=${run} />`)}</ol>
     ${entry.last && html`<p class="quiet">Last: ${entry.last.time}, ${entry.last.state}${entry.last.text && `: ${entry.last.text}`}</p>`}
-    ${live.state.can_change && html`<button onClick=${run}>Run now</button>`}
+    ${live.state.can_change && html`<button disabled=${live.status !== "live"} onClick=${run}>Run now</button>`}
     ${errorMessage && html`<p class="bad" role="alert">${errorMessage}</p>`}
   </li>`;
 }

@@ -11,34 +11,34 @@ export function Heads({ plan, model }) {
   useLive("load");
   const width = plan.columns[0]?.width || 0;
   const kind = width >= MIN_LABELED_WIDTH ? "wide" : width >= MIN_HORIZONTAL_WIDTH ? "medium" : width >= MIN_NAMED_WIDTH ? "upright" : "bare";
-  return html`<div class="heads ${kind}">
-    ${plan.columns.map(({ id, x, width }) => {
+  return html`<div class="heads ${kind}" style=${{ paddingLeft: `${plan.left}px` }}>
+    ${plan.columns.map(({ id, width }) => {
       const node = model.nodesById.get(id);
       const { cpu, memory, disk } = usageOf(node, live.load.nodes[id]);
       return node
-        ? html`<${Head} key=${id} node=${node} x=${x} width=${width} cpu=${cpu} memory=${memory} disk=${disk} />`
-        : html`<${NoNode} key="none" x=${x} width=${width} waiting=${model.cells.filter((cell) => !cell.task.node).length} />`;
+        ? html`<${Head} key=${id} node=${node} width=${width} cpu=${cpu} memory=${memory} disk=${disk} />`
+        : html`<${NoNode} key="none" width=${width} waiting=${model.cells.filter((cell) => !cell.task.node).length} />`;
     })}
   </div>`;
 }
 
 const columnStyle = (x, width) => ({ left: `${x}px`, width: `${width}px` });
 
-const NoNode = ({ x, width, waiting }) => html`<div class="head waits" style=${columnStyle(x, width)}>
+const NoNode = ({ width, waiting }) => html`<div class="head waits" style=${{ width }}>
   <strong>no node yet</strong><small>${width >= MIN_HORIZONTAL_WIDTH && plural(waiting, "pending task")}</small></div>`;
 
 /** `cpu`, `memory` and `disk` are the usage in percent, if known. */
-const Head = memo(({ node, x, width, cpu, memory, disk }) => {
+const Head = memo(({ node, width, cpu, memory, disk }) => {
   const usage = { cpu, memory, disk };
   const appearance = appearanceOf(node) || (isFull(usage) ? "full" : "");
   const title = [`${node.name}: ${describeNode(node)}`, loadText(usage)].filter(Boolean).join(", ");
   const name = html`<a href=${nodeLink(node.name)} title=${title}>${node.name}</a>`;
   if (width < MIN_HORIZONTAL_WIDTH) {
-    return html`<div class="head ${appearance}" style=${columnStyle(x, width)}>${(width >= MIN_NAMED_WIDTH || appearance) && name}
+    return html`<div class="head ${appearance}" style=${{ width }}>${(width >= MIN_NAMED_WIDTH || appearance) && name}
       <span class="pillar" style=${{ backgroundSize: `100% ${cpu || 0}%` }} title=${title}></span></div>`;
   }
   const full = disk >= FULL_PERCENT && html`<b class="bad">${width < MIN_LABELED_WIDTH ? "full" : `disk ${disk} %`}</b>, `;
-  return html`<div class="head ${appearance}" style=${columnStyle(x, width)}>${name}<small>${full}${describeNode(node)}</small>
+  return html`<div class="head ${appearance}" style=${{ width }}>${name}<small>${full}${describeNode(node)}</small>
     ${cpu !== undefined && html`<${Meter} label="CPU" share=${cpu} /><${Meter} label="Memory" share=${memory} />`}</div>`;
 });
 

@@ -1,7 +1,8 @@
 //! Streams the log of a service's tasks in time order. Follows the end until the user scrolls up.
 
-import { html, useEffect, useRef, useState } from "./vendor/preact-htm.js";
-import { live, open } from "./stream.js";
+import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact-htm.js";
+import { live } from "./stream.js";
+import { useFollow } from "./follow.js";
 import { serviceLink } from "./parts.js";
 import { readerOf } from "./core/log.js";
 
@@ -11,13 +12,20 @@ const MAX_LINES = 3000;
 const TAIL_LINES = 200;
 /** Pixels from the end that still count as the end. */
 const SCROLL_END_MARGIN = 30;
+/** A resumed log begins this long before its newest line, because the lines of other nodes may have been late. */
+const RESUME_OVERLAP_S = 60;
+const MAX_NAME_LENGTH = 24;
+/** The stream of the error with which a manager ends a log. */
+const ERROR_STREAM = 3;
+
+/** All tasks of a log have the service's name, so a long name is cut down to its slot or node. */
+const shortName = (name) => (name.length > MAX_NAME_LENGTH ? name.replace(/^[^.]*\./, "").replace(/^\d+$/, "#$&") : name);
 
 /** `task` filters the lines by task name, unless it is empty. */
 export function Logs({ service, task }) {
   const section = useRef(null);
   const box = useRef(null);
   const [term, setTerm] = useState("");
-  const [error, setError] = useState("");
   const [counts, count] = useState({ all: 0, found: 0 });
   const [isBehind, setBehind] = useState(false);
   const lineFilter = useRef({ term: "", task });
@@ -35,13 +43,7 @@ export function Logs({ service, task }) {
     follows.current = scrollHeight - scrollTop - clientHeight < SCROLL_END_MARGIN;
     if (follows.current) setBehind(false);
   };
-  useEffect(() => {
-    const stop = new AbortController();
-    follow(service.id, box.current, lineFilter, stop.signal, onAppend).catch((error) => {
-      if (!stop.signal.aborted) setError(error.message);
-    });
-    return () => stop.abort();
-  }, [service.id]);
+  const error = useFollow(useMemo(() => follower(service.id, box, lineFilter, onAppend), [service.id]));
   useEffect(() => {
     const isOther = lineFilter.current.task !== task;
     lineFilter.current = { term: term.toLowerCase(), task };
@@ -51,44 +53,58 @@ export function Logs({ service, task }) {
     if (isOther && task) section.current.scrollIntoView({ block: "nearest" });
   }, [term, task]);
   const isFiltered = Boolean(term || task);
-  const maxNameLength = Math.max(8, ...service.cells.map((cell) => cell.name.length));
+  const maxNameLength = Math.max(8, ...service.cells.map((cell) => shortName(cell.name).length));
   return html`<section class="logs" aria-labelledby="logs" ref=${section}>
     <header><h2 id="logs">Log${task && html` of ${task}`}</h2>
       ${task && html`<a href=${serviceLink(service.name)}>of all tasks</a>`}
       ${isFiltered && html`<span class="quiet" role="status">${counts.found} of ${counts.all} lines</span>`}
       <input type="search" placeholder="Find in the log" aria-label="Find in the log" value=${term} onInput=${(event) => setTerm(event.target.value)} />
     </header>
-    ${error && html`<p class="bad" role="alert">${error}</p>`}
+    ${error && html`<p class="bad" role="alert">The log is interrupted: ${error}. Trying again …</p>`}
     <div class="lines" ref=${box} style=${{ "--name": `${maxNameLength}ch` }} onScroll=${scrolled} tabindex="0" role="log" aria-live="off" aria-label=${`Log of ${service.name}`}></div>
     ${isBehind && html`<button class="newest" onClick=${toEnd}>New lines ↓</button>`}
     ${counts.all === 0 && !error && html`<p class="quiet">No line yet.</p>`}
   </section>`;
 }
 
-async function follow(id, box, lineFilter, signal, onAppend) {
-  const query = `stdout=1&stderr=1&timestamps=1&details=1&follow=1&tail=${TAIL_LINES}`;
-  const response = await open(`/services/${id}/logs?${query}`, undefined, signal);
-  const read = readerOf(response);
-  const stream = response.body.getReader();
+/** `box` is a reference to the element. A resumed log has as many lines of each task as the element holds, so it leaves no gap. */
+function follower(id, box, lineFilter, onAppend) {
+  /** The time of each task's last line. */
+  const lastTimes = new Map();
   let rows = [];
   let newest = "";
   const drawInOrder = (line) => {
+    if (line.time) lastTimes.set(line.task, line.time);
     if (line.time > newest) newest = line.time;
     const row = draw(line);
     // A manager's notice has no time, so it follows the lines that arrived before it.
     row.dataset.time = line.time || newest;
     return row;
   };
-  for (;;) {
-    const { value, done } = await stream.read();
-    if (done) return;
-    const lines = read(value).map(drawInOrder);
-    if (lines.length > 0 && rows.length === 0) {
-      requestAnimationFrame(() => signal.aborted || add(box, rows.splice(0), lineFilter.current, onAppend));
+  const path = () => {
+    const range = newest ? `since=${Math.floor(Date.parse(newest) / 1000) - RESUME_OVERLAP_S}&tail=${MAX_LINES}` : `tail=${TAIL_LINES}`;
+    return `/services/${id}/logs?stdout=1&stderr=1&timestamps=1&details=1&follow=1&${range}`;
+  };
+  const read = async (response) => {
+    const shown = new Map(lastTimes);
+    const isNew = (line) => !line.time || line.time > (shown.get(line.task) || "");
+    const parse = readerOf(response);
+    const stream = response.body.getReader();
+    for (;;) {
+      const { value, done } = await stream.read();
+      if (done) return;
+      const received = parse(value);
+      const lines = received.filter((line) => line.stream !== ERROR_STREAM && isNew(line)).map(drawInOrder);
+      if (lines.length > 0 && rows.length === 0) {
+        requestAnimationFrame(() => box.current && add(box.current, rows.splice(0), lineFilter.current, onAppend));
+      }
+      // Animation frames do not fire while the page is in the background.
+      rows = [...rows, ...lines].sort(byTime).slice(-MAX_LINES);
+      const failure = received.find((line) => line.stream === ERROR_STREAM);
+      if (failure) throw new Error(failure.text.trim());
     }
-    // Animation frames do not fire while the page is in the background.
-    rows = [...rows, ...lines].sort(byTime).slice(-MAX_LINES);
-  }
+  };
+  return { path, read };
 }
 
 /** Docker's times are in UTC and have a fixed width, so they sort as text. */
@@ -116,7 +132,7 @@ function draw(line) {
   const time = line.time && new Date(line.time);
   for (const [kind, text] of [
     ["time", time ? clock(time) : ""],
-    ["task", name],
+    ["task", shortName(name)],
     ["text", line.time ? line.text : withNodeNames(line.text)],
   ]) {
     const part = document.createElement("span");

@@ -3,6 +3,7 @@
 import { html } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
 import { Command, ServiceName, nodeLink, useLive } from "./parts.js";
+import { Rule } from "./routes.js";
 import { compare } from "./core/words.js";
 
 export function Networks() {
@@ -31,9 +32,9 @@ export function Ingress() {
   const { state, model } = live;
   const addresses = Object.entries(state.floating_ips);
   const ports = model.services.flatMap((service) => service.ports.map((port) => ({ ...port, service })));
-  const routes = model.services.flatMap((service) => service.hosts.map((host) => ({ host, service })));
+  const routes = model.services.flatMap((service) => service.routes.map((route) => ({ route, service })));
   ports.sort((a, b) => a.published - b.published);
-  routes.sort((a, b) => compare(a.host, b.host));
+  routes.sort((a, b) => compare(a.route.rule, b.route.rule));
   return html`<div class="title"><h1>Ingress</h1><p>How clients reach the services.</p></div>
     <div class="thirds">
     <section><h2>Floating IPs</h2>
@@ -56,8 +57,8 @@ export function Ingress() {
     <section><h2>HTTP routes</h2>
       ${
         routes.length > 0
-          ? html`<ul class="lines">${routes.map(({ host, service }) => html`<li><b>${host}</b><${ServiceName} name=${service.name} /></li>`)}</ul>`
-          : html`<p class="quiet">No service has a route.</p>`
+          ? html`<ul class="lines">${routes.map(({ route, service }) => html`<li><${Rule} route=${route} /><${ServiceName} name=${service.name} /></li>`)}</ul>`
+          : html`<p class="quiet">${model.byName.has("skep-gateway") ? "No service has a route." : "The gateway is off."}</p>`
       }
     </section></div>`;
 }

@@ -1,11 +1,11 @@
 //! Components and hooks that several pages share.
 
-import { Component, html, useEffect, useLayoutEffect, useState } from "./vendor/preact-htm.js";
+import { Component, html, useEffect, useLayoutEffect, useMemo, useState } from "./vendor/preact-htm.js";
 import { live, subscribe } from "./stream.js";
 import { FULL_PERCENT } from "./core/load.js";
 import { age, stateText } from "./core/words.js";
 
-/** Renders the component again on each update of these parts: `swarm`, `load` or `traffic`. */
+/** Renders the component again on each update of these parts: `swarm`, `clock`, `load` or `traffic`. */
 export function useLive(...parts) {
   const [, draw] = useState(0);
   // Subscribe immediately, or updates before the first frame would be missed.
@@ -23,20 +23,20 @@ export const memo = (Part) =>
     }
   };
 
-/** Returns the result of a request, and repeats it whenever `deps` change. */
+/** Returns the result of a request, and its time `at`. Repeats the request whenever `deps` change, and after a lost connection. */
 export function useRequest(load, deps) {
   const [result, set] = useState({ value: null, error: "" });
   useEffect(() => {
     let isCurrent = true;
     const keep = (result) => isCurrent && set(result);
     load().then(
-      (value) => keep({ value, error: "" }),
+      (value) => keep({ value, error: "", at: live.state.at }),
       (error) => keep({ value: null, error: error.message }),
     );
     return () => {
       isCurrent = false;
     };
-  }, deps);
+  }, [...deps, live.connections]);
   return result;
 }
 
@@ -104,8 +104,21 @@ export function Spark({ samples, field, max, label }) {
   </svg>`;
 }
 
-export const Age = ({ since }) =>
-  html`<time datetime=${new Date(since).toISOString()} title=${new Date(since).toLocaleString()}>${age(live.state.at - since)}</time>`;
+export function Age({ since }) {
+  useLive("clock");
+  const title = useMemo(() => new Date(since).toLocaleString(), [since]);
+  return html`<time datetime=${new Date(since).toISOString()} title=${title}>${age(live.state.at - since)}</time>`;
+}
+
+/** Like `useRequest`, for data that the stream does not update. `refresh` renders the age of the result, and a button that repeats the request. */
+export function useRefreshable(load, deps) {
+  const [count, setCount] = useState(0);
+  const { value, error, at } = useRequest(async () => ({ count, data: await load() }), [...deps, count]);
+  const isLoading = !error && value?.count !== count;
+  const refresh = html`<button disabled=${isLoading} onClick=${() => setCount(count + 1)}>${isLoading ? "Loading …" : "Refresh"}</button>
+    ${at && html`<span class="quiet">Loaded <${Age} since=${at} /> ago</span>`}`;
+  return { value: value?.data, error, refresh };
+}
 
 /** A dot in the colour of the service's health. */
 export const Dot = ({ service }) => html`<i class="dot is-${service?.health || "unknown"}"></i>`;
@@ -117,9 +130,9 @@ export const nodeLink = (name) => `/view/nodes/${encodeURIComponent(name)}`;
 const STATUS_TEXTS = { leaves: "is being stopped", lost: "is on a node that does not respond" };
 export const statusText = (cell) => STATUS_TEXTS[cell.appearance] || stateText(cell.task.state);
 
-/** A link to a service by its name; plain text if there is none now. */
-export function ServiceName({ name }) {
+/** A link to a service by its name; plain text if there is none now. `label` is a shorter text for the link. */
+export function ServiceName({ name, label }) {
   const service = live.model.byName.get(name);
   if (!service) return html`<span>${name || "outside"}</span>`;
-  return html`<a class="object" href=${serviceLink(name)}><${Dot} service=${service} />${name}</a>`;
+  return html`<a class="object" href=${serviceLink(name)} aria-label=${label && name}><${Dot} service=${service} />${label || name}</a>`;
 }

@@ -4,11 +4,13 @@
 
 import { html, useLayoutEffect, useRef, useState } from "./vendor/preact-htm.js";
 import { layout, positionOf } from "./core/layout.js";
+import { stacksOf } from "./core/stacks.js";
 import { live, subscribe } from "./stream.js";
 import { Arcs } from "./arcs.js";
 import { Cells, Captions } from "./cells.js";
 import { Bands, Heads } from "./heads.js";
-import { Names } from "./names.js";
+import { Names, textWidth } from "./names.js";
+import { useCollapse } from "./stacks.js";
 import { Hint } from "./hint.js";
 
 export function Picture({ model }) {
@@ -17,13 +19,19 @@ export function Picture({ model }) {
   const space = useSpace(frame);
   const hasTraffic = useTraffic();
   const [hovered, setHovered] = useState(null);
-  if (space) plan.current = layout(model, { ...space, hasTraffic }, plan.current);
+  const collapse = useCollapse();
+  // The services without a stack have no heading here, so they do not collapse.
+  const stacks = stacksOf(model.services).map((stack) => ({ ...stack, isCollapsed: Boolean(stack.name) && collapse.has(stack) }));
+  const services = stacks.flatMap((stack) => (stack.isCollapsed ? [] : stack.services));
+  const shown = { ...model, stacks, services, cells: services.flatMap((service) => service.cells) };
+  if (space) plan.current = layout(shown, { ...space, hasTraffic, textWidth }, plan.current);
   return html`<section class="picture" ref=${frame} aria-label="Tasks by service and node">
-    ${plan.current && html`<${Parts} plan=${plan.current} model=${model} width=${space.width} hovered=${hovered} setHovered=${setHovered} />`}
+    ${plan.current && html`<${Parts} plan=${plan.current} model=${shown} collapse=${collapse} width=${space.width} hovered=${hovered} setHovered=${setHovered} />`}
   </section>`;
 }
 
-function Parts({ plan, model, width, hovered, setHovered }) {
+/** `model` has the `stacks`, and only the services and cells of those that are not collapsed. */
+function Parts({ plan, model, collapse, width, hovered, setHovered }) {
   const at = hovered?.key && model.cells.find((cell) => cell.key === hovered.key);
   const service = at ? at.task.service : hovered?.service;
   const over = (event) => setHovered((old) => hoverTarget(event.target, old));
@@ -31,7 +39,7 @@ function Parts({ plan, model, width, hovered, setHovered }) {
     <div class="comb" style=${{ height: `${plan.height}px` }} onPointerOver=${over} onfocusin=${over}
       onPointerLeave=${() => setHovered(null)} onfocusout=${() => setHovered(null)} onKeyDown=${(event) => step(event, plan, model)}>
       <${Bands} plan=${plan} model=${model} highlighted=${at?.task.node} />
-      <${Names} plan=${plan} model=${model} highlighted=${service} />
+      <${Names} plan=${plan} stacks=${model.stacks} collapse=${collapse} highlighted=${service} />
       ${plan.margin > 0 && html`<${Arcs} plan=${plan} model=${model} highlighted=${service} />`}
       <${Cells} plan=${plan} model=${model} width=${width} />
       ${plan.hasCaptions && html`<${Captions} plan=${plan} model=${model} />`}

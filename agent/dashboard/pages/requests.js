@@ -15,7 +15,7 @@ export function Requests({ service }) {
   useLive("load");
   const { since, step, services } = live.requests;
   const steps = services.get(service.name) || [];
-  if (service.hosts.length === 0 && steps.length === 0) return null;
+  if (service.routes.length === 0 && steps.length === 0) return null;
   const { requests, errors, unanswered } = total(steps);
   const top = Math.max(0, ...steps.map((one) => one.requests));
   const bars = (count) => steps.map((one, at) => (count(one) > 0 ? `M${at + 0.1},${HEIGHT}v${-Math.max(2, (HEIGHT * count(one)) / top)}h0.8V${HEIGHT}` : "")).join("");

@@ -3,12 +3,14 @@
 import { html } from "./vendor/preact-htm.js";
 import { request, live } from "./stream.js";
 import { Advice, Age, Dot, Findings, ServiceName, Spark, useRequest, useLive } from "./parts.js";
-import { expectedTasks, findingsOf, isCompleted, isOld } from "./core/model.js";
+import { expectedTasks, findingsOf, isCompleted, isLongRunning, isOld } from "./core/model.js";
+import { isJob } from "./core/changes.js";
 import { bytes, imageName, nameParts, otherTag, rate, short } from "./core/words.js";
 import { Change } from "./change.js";
 import { Failures } from "./failures.js";
 import { Logs } from "./logs.js";
 import { Requests } from "./requests.js";
+import { Rule } from "./routes.js";
 import { Tasks } from "./tasks.js";
 
 export function Service({ name, query }) {
@@ -29,7 +31,7 @@ export function Service({ name, query }) {
         <${Requests} service=${service} />
         <${Tasks} cells=${service.cells} by="node" chosen=${task} />
         <${Failures} service=${service} />
-        <${Logs} service=${service} task=${task} />
+        <${Logs} key=${service.id} service=${service} task=${task} />
       </div>
       <aside><${Facts} service=${service} /></aside>
     </div>`;
@@ -40,11 +42,12 @@ function Running({ service }) {
   const samples = live.history.get(service.id);
   const now = samples?.at(-1);
   const kinds = { cron: "runs on a schedule", global: "one on each node", "replicated job": "a job", "global job": "a job on each node" };
-  const isShort = service.running < expectedTasks(service) && !/job|cron/.test(service.mode);
+  const isShort = service.running < expectedTasks(service) && isLongRunning(service);
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
   let [count, text] = [service.running, ` of ${expectedTasks(service)} running`];
   if (service.mode === "cron") text = " running now";
   else if (isCompleted(service)) [count, text] = [service.completed, " completed"];
+  else if (isJob(service)) [count, text] = [service.completed, ` of ${service.desired} completed, ${service.running} running`];
   return html`<div class="running">
     <p class="big ${appearance}"><b>${count}</b>
       ${text}
@@ -56,7 +59,7 @@ function Running({ service }) {
       <div class="figure"><span>Memory <b>${bytes(now.memory)}</b></span>
         <${Spark} samples=${samples} field="memory" label="Memory in the last three minutes" /></div>`
     }
-    ${live.state.can_change && html`<${Change} service=${service} />`}
+    ${live.state.can_change && html`<${Change} key=${service.id} service=${service} />`}
   </div>`;
 }
 
@@ -82,7 +85,8 @@ function Update({ service }) {
 
 /** The manager's own explanation, when tasks are missing. */
 function Explanation({ service }) {
-  const isShort = service.running < expectedTasks(service) && service.mode !== "cron" && service.update?.state !== "updating";
+  const needed = isJob(service) ? Math.min(1, expectedTasks(service)) : expectedTasks(service);
+  const isShort = service.running < needed && service.mode !== "cron" && service.update?.state !== "updating";
   const load = async () => (isShort ? request(`/skep/explain/${encodeURIComponent(service.name)}`) : []);
   const { value, error } = useRequest(load, [isShort, service.running, service.desired, service.updated_at]);
   const explanations = (value || []).slice(1).filter((one) => one.text);
@@ -101,7 +105,7 @@ function Facts({ service }) {
   useLive("traffic");
   const { networks } = live.state;
   const facts = [
-    ["Reached at", [...service.hosts, ...service.ports.map(portText)].map((endpoint) => html`<span class="code">${endpoint}</span>`)],
+    ["Reached at", [...service.routes.map((route) => html`<${Rule} route=${route} />`), ...service.ports.map((port) => html`<span class="code">${portText(port)}</span>`)]],
     ["Talks with", peersOf(service.name).map((peer) => html`<${Peer} peer=${peer} />`)],
     ["Networks", service.networks.map((id) => html`<span>${networks[id]?.name || id}</span>`)],
     ["Changed", [html`<${Age} since=${service.updated_at} /> ago`]],

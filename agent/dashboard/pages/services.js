@@ -4,29 +4,36 @@ import { html } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
 import { ServiceName, useLive } from "./parts.js";
 import { Count } from "./names.js";
-import { compare, imageName } from "./core/words.js";
+import { Rule } from "./routes.js";
+import { StackHeading, useCollapse } from "./stacks.js";
+import { stacksOf } from "./core/stacks.js";
+import { imageName } from "./core/words.js";
 
 export function Services() {
   useLive("swarm");
-  const { services } = live.model;
-  const stacks = [...new Set(services.map((service) => service.stack))].sort((a, b) => !a - !b || compare(a, b));
+  const collapse = useCollapse();
+  const stacks = stacksOf(live.model.services).sort((a, b) => !a.name - !b.name);
+  const areCollapsed = stacks.every(collapse.has);
   return html`<div class="title"><h1>Services</h1><p>Grouped by stack.</p></div>
-    ${services.length === 0 && html`<p class="quiet">The swarm has no services.</p>`}
-    ${stacks.map((stack) => html`<${Stack} key=${stack} name=${stack} services=${services.filter((service) => service.stack === stack)} />`)}`;
+    ${stacks.length === 0 && html`<p class="quiet">The swarm has no services.</p>`}
+    ${stacks.length > 1 && html`<div class="filters"><button onClick=${() => collapse.set(stacks, !areCollapsed)}>${areCollapsed ? "Expand all" : "Collapse all"}</button></div>`}
+    ${stacks.map(
+      (stack) => html`<section key=${stack.name}><${StackHeading} stack=${stack} collapse=${collapse} />
+      ${!collapse.has(stack) && html`<${Table} stack=${stack} />`}</section>`,
+    )}`;
 }
 
-const Stack = ({ name, services }) => html`<table class="services">
-    <caption><h2>${name || "Without a stack"}</h2></caption>
+const Table = ({ stack }) => html`<table class="services">
     <thead><tr><th>Service</th><th>Image</th><th>Reached at</th><th class="number">Running</th></tr></thead>
-    <tbody>${services.map((service) => html`<${Row} key=${service.id} service=${service} />`)}</tbody>
+    <tbody>${stack.services.map((service) => html`<${Row} key=${service.id} service=${service} label=${stack.labels.get(service.id)} />`)}</tbody>
   </table>`;
 
-function Row({ service }) {
+function Row({ service, label }) {
   const ports = service.ports.filter((port) => port.published).map((port) => `${port.published}/${port.protocol}`);
   return html`<tr>
-    <th scope="row"><${ServiceName} name=${service.name} /></th>
+    <th scope="row"><${ServiceName} name=${service.name} label=${label} /></th>
     <td>${imageName(service.image)}</td>
-    <td>${[...service.hosts, ...ports].join(", ")}</td>
+    <td>${service.routes.map((route) => html`<${Rule} route=${route} />`)}${ports.join(", ") || null}</td>
     <td class="number"><${Count} service=${service} /></td>
   </tr>`;
 }

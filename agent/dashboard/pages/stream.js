@@ -3,6 +3,7 @@
 
 import { derive } from "./core/model.js";
 import { newHistory, record } from "./core/requests.js";
+import { announceLogout, confirmToken, currentToken, dropToken, onLogout, takeLink } from "./session.js";
 
 /** The number of load samples to keep, one every two seconds. */
 const MAX_SAMPLES = 90;
@@ -10,12 +11,13 @@ const MAX_SAMPLES = 90;
 const HIDDEN_TIMEOUT_MS = 60000;
 /** The delay before reconnecting. */
 const RECONNECT_DELAY_MS = 1500;
-/** The token's key in local storage. Unlike a cookie, it is not sent to other ports of the host. */
-const TOKEN_KEY = "token";
+/** A stream that is silent for this long is lost. The manager sends a heartbeat every two seconds. */
+const SILENCE_TIMEOUT_MS = 9000;
 
-/** `status`: `connecting`, `live`, `lost`, or `login` when the session is over. */
+/** `status`: `connecting`, `live`, `lost`, or `login` when the session is over. `connections` counts the streams that have started. */
 export const live = {
   status: "connecting",
+  connections: 0,
   errorMessage: "",
   state: null,
   model: null,
@@ -36,7 +38,7 @@ let stop = new AbortController();
 let hiddenTimer = 0;
 
 /**
- * Calls `subscriber` before the next frame after one of these parts changes: `swarm`, `load` or `traffic`.
+ * Calls `subscriber` before the next frame after one of these parts changes: `swarm`, `clock`, `load` or `traffic`.
  * Returns a function that unsubscribes.
  */
 export function subscribe(subscriber, parts) {
@@ -54,54 +56,76 @@ function notify(part) {
   });
 }
 
-/** Stores the token from the URL, then connects. */
+/** Connects with the token of the link, and again whenever the user opens another link in this tab. */
 export function start() {
-  const token = location.hash.slice(1);
-  if (token) {
-    history.replaceState(null, "", location.pathname + location.search);
-    localStorage.setItem(TOKEN_KEY, token);
-  }
+  takeLink();
   connect();
+  addEventListener("hashchange", () => takeLink() && connect());
   document.addEventListener("visibilitychange", onVisibilityChange);
+  onLogout(() => endSession("You are logged out."));
 }
 
-/** Ends the session of this browser. */
-export const logOut = () => endSession("You are logged out.");
+/** Ends the sessions of all tabs. */
+export function logOut() {
+  announceLogout();
+  endSession("You are logged out.");
+}
 
 function endSession(text) {
-  localStorage.removeItem(TOKEN_KEY);
-  live.status = "login";
-  live.errorMessage = text;
+  dropToken();
   stop.abort();
+  live.errorMessage = text;
+  setStatus("login");
+}
+
+function disconnect() {
+  stop.abort();
+  if (live.status === "live") setStatus("lost");
+}
+
+function setStatus(status) {
+  live.status = status;
   notify("swarm");
 }
 
 /** Reads the stream, and reconnects until it is stopped. */
 async function connect() {
-  if (!localStorage.getItem(TOKEN_KEY)) return endSession("");
+  if (!currentToken()) return endSession("");
+  stop.abort();
   stop = new AbortController();
   const { signal } = stop;
+  if (live.status === "login") setStatus(live.state ? "lost" : "connecting");
   while (!signal.aborted) {
+    // A connection through a relay stays open when the manager dies.
+    const silence = new AbortController();
+    let timer = 0;
+    const restartTimer = () => {
+      clearTimeout(timer);
+      timer = setTimeout(() => silence.abort(new Error("the manager is silent")), SILENCE_TIMEOUT_MS);
+    };
+    restartTimer();
     try {
-      await read((await open("/skep/watch", undefined, signal)).body);
+      const response = await open("/skep/watch", undefined, AbortSignal.any([signal, silence.signal]));
+      await read(response.body, restartTimer);
     } catch (error) {
       if (!signal.aborted) console.warn(`The stream ended: ${error.message}`);
     }
+    clearTimeout(timer);
     if (signal.aborted) return;
-    live.status = "lost";
-    notify("swarm");
+    setStatus("lost");
     await new Promise((resolve) => setTimeout(resolve, RECONNECT_DELAY_MS));
   }
 }
 
 /** Server-sent events. `EventSource` could not send the token. */
-async function read(body) {
-  const parts = { snapshot, change, load, traffic };
+async function read(body, onData) {
+  const parts = { snapshot, change, heartbeat, load, traffic };
   const stream = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {
     const { value, done } = await stream.read();
     if (done) return;
+    onData();
     const events = (rest + value).split("\n\n");
     rest = events.pop();
     for (const event of events) {
@@ -113,7 +137,7 @@ async function read(body) {
 
 function onVisibilityChange() {
   clearTimeout(hiddenTimer);
-  if (document.hidden) hiddenTimer = setTimeout(() => stop.abort(), HIDDEN_TIMEOUT_MS);
+  if (document.hidden) hiddenTimer = setTimeout(disconnect, HIDDEN_TIMEOUT_MS);
   else if (stop.signal.aborted && live.status !== "login") connect();
 }
 
@@ -121,8 +145,17 @@ function onVisibilityChange() {
 function snapshot(state) {
   live.load = { nodes: {}, tasks: {} };
   live.edges = [];
+  live.connections += 1;
   edges = {};
+  confirmToken();
   show(state);
+}
+
+/** Advances the manager's clock, by which the page shows ages. */
+function heartbeat({ at }) {
+  live.state.at = at;
+  if (live.model.slots.values().some((slot) => slot.until <= at)) show(live.state);
+  notify("clock");
 }
 
 function change({ at, swarm, ...maps }) {
@@ -136,6 +169,7 @@ function show(state) {
   live.status = "live";
   live.model = derive(state, live.model);
   notify("swarm");
+  notify("clock");
 }
 
 /** A `null` value deletes the object. */
@@ -189,7 +223,8 @@ export async function request(path, body) {
 
 /** Like `request`, but returns the raw response. `signal` aborts it. */
 export async function open(path, body, signal) {
-  const options = { signal, headers: { Authorization: `Bearer ${localStorage.getItem(TOKEN_KEY)}` } };
+  const token = currentToken();
+  const options = { signal, headers: { Authorization: `Bearer ${token}` } };
   if (body !== undefined) {
     options.method = "POST";
     options.headers["Content-Type"] = "application/json";
@@ -198,6 +233,6 @@ export async function open(path, body, signal) {
   const response = await fetch(`/api${path}`, options);
   if (response.ok) return response;
   const message = await messageOf(response);
-  if (response.status === 401) endSession(message);
+  if (response.status === 401 && token === currentToken()) endSession(message);
   throw new Error(message);
 }

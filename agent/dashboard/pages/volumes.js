@@ -1,19 +1,17 @@
 //! The page of the volumes on all nodes, with their backups and standbys.
 
-import { html, useState } from "./vendor/preact-htm.js";
+import { html } from "./vendor/preact-htm.js";
 import { request } from "./stream.js";
-import { Age, ServiceName, nodeLink, useLive, useRequest } from "./parts.js";
+import { Age, ServiceName, nodeLink, useLive, useRefreshable } from "./parts.js";
 import { age, bytes, compare } from "./core/words.js";
 
 /** The page does not poll, because each request makes all nodes measure their volumes. */
 export function Volumes() {
   useLive("swarm");
-  const [refreshCount, setRefreshCount] = useState(0);
-  const { value, error } = useRequest(async () => ({ ...(await request("/skep/volumes")), refreshCount }), [refreshCount]);
-  const isLoading = !error && value?.refreshCount !== refreshCount;
+  const { value, error, refresh } = useRefreshable(() => request("/skep/volumes"), []);
   const volumes = [...(value?.volumes || [])].sort(usedFirst);
   return html`<div class="title"><h1>Volumes</h1><p>Where the data is, and which copies it has.</p></div>
-    <div class="filters"><button disabled=${isLoading} onClick=${() => setRefreshCount(refreshCount + 1)}>${isLoading ? "Loading …" : "Refresh"}</button></div>
+    <div class="filters">${refresh}</div>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
     ${value?.unreachable.length > 0 && html`<p class="bad">The list is incomplete: no response from ${value.unreachable.join(", ")}.</p>`}
     ${value && volumes.length === 0 && html`<p class="quiet">No volumes were found.</p>`}
@@ -36,9 +34,9 @@ function Row({ volume }) {
   ].filter(Boolean);
   return html`<tr>
     <th scope="row">${volume.name}<small>on <a href=${nodeLink(volume.node)}>${volume.node}</a>${notes.map((note) => `, ${note}`)}</small></th>
-    <td><div class="objects">${volume.services.map((name) => html`<${ServiceName} name=${name} />`)}</div></td>
-    <td><${Backup} volume=${volume} /></td>
-    <td><${Standby} replication=${volume.replication || {}} /></td>
+    <td data-word="Used by"><div class="objects">${volume.services.map((name) => html`<${ServiceName} name=${name} />`)}</div></td>
+    <td data-word="Last backup"><${Backup} volume=${volume} /></td>
+    <td data-word="Standby"><${Standby} replication=${volume.replication || {}} /></td>
   </tr>`;
 }
 

@@ -2,6 +2,7 @@
 
 pub mod allowlist;
 pub mod assets;
+pub mod change;
 pub mod redact;
+pub mod routes;
 pub mod token;
-pub mod update_policy;

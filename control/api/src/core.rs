@@ -3,6 +3,7 @@
 
 pub(crate) mod container_request;
 pub(crate) mod crash_loops;
+pub(crate) mod dashboard_events;
 pub(crate) mod dashboard_health;
 pub(crate) mod dashboard_load;
 pub(crate) mod dashboard_objects;

@@ -31,6 +31,8 @@ use skep_model::{
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 
+use crate::core::dashboard_events::Route;
+
 /// This node's swarm membership, as the API sees it.
 #[derive(Clone)]
 pub enum Membership {
@@ -198,6 +200,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     /// The floating IPs and their active nodes.
     fn floating_ips(&self) -> FloatingIpStatusList {
         FloatingIpStatusList::default()
+    }
+    /// The gateway's routes, by the name of their service. Empty if the gateway is off.
+    fn routes(&self) -> BTreeMap<String, Vec<Route>> {
+        BTreeMap::new()
     }
     /// Probes whether a host uses an address that is about to become a floating IP.
     async fn probe_address(&self, _address: Address, _interface: &str) -> Result<AddressUse, ApiError> {

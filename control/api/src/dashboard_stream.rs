@@ -22,7 +22,7 @@ use skep_manager::{Leader, Manager};
 use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::{NodeId, NodeUsageStats};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +30,7 @@ use crate::core::dashboard_health::{effects, service_health};
 use crate::core::dashboard_load::{self, Load, load};
 use crate::core::dashboard_objects::Objects;
 use crate::core::dashboard_snapshot::{
-    RuntimeStatus, Snapshot, SnapshotInput, build_snapshot, delta_event, full_event,
+    RuntimeStatus, Snapshot, SnapshotInput, build_snapshot, delta_event, full_event, heartbeat_event,
 };
 use crate::core::dashboard_traffic::{self, Traffic};
 use crate::core::latest_value::Latest;
@@ -46,6 +46,8 @@ const MIN_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often load and status are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a reader gets a heartbeat. The page counts a stream without any as lost (`pages/stream.js`).
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the first snapshot waits for the runtime status.
 const INITIAL_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long sending an event may take before the reader counts as stalled.
@@ -173,6 +175,7 @@ async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>
             effects: effects(&status.conditions),
             findings: status.findings,
             silenced: status.silenced,
+            routes: api.daemon.routes(),
             active_nodes: active_nodes(&api.daemon.floating_ips()),
         };
         sender.send_if_modified(|old| {
@@ -247,9 +250,15 @@ async fn send_events(
 ) {
     let mut seen = DashboardState::default();
     let work = async {
+        let mut heartbeats = interval(HEARTBEAT_INTERVAL);
+        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut is_heartbeat_due = false;
         loop {
             let current = updates.borrow_and_update().clone();
-            let events = pending_events(&seen, &current, &viewer);
+            let mut events = pending_events(&seen, &current, &viewer);
+            if is_heartbeat_due && seen.snapshot.is_some() {
+                events.push(event("heartbeat", &heartbeat_event(now())));
+            }
             for event in events {
                 if !matches!(timeout(SEND_TIMEOUT, sender.send(event)).await, Ok(Ok(()))) {
                     return;
@@ -259,9 +268,13 @@ async fn send_events(
             if current.snapshot.is_some() {
                 seen = current;
             }
-            if updates.changed().await.is_err() {
-                return;
-            }
+            is_heartbeat_due = tokio::select! {
+                _ = heartbeats.tick() => true,
+                changed = updates.changed() => match changed {
+                    Ok(()) => false,
+                    Err(_) => return,
+                },
+            };
         }
     };
     tokio::select! {

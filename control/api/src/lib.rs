@@ -90,6 +90,7 @@ use remote_containers::{Caller, Execs};
 use resource_usage::cache::UsageCache;
 use response::{ApiResult, Body, BoxError, api_error, error_response};
 
+pub use self::core::dashboard_events::{Route, RouteState};
 pub use daemon::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
     NodeDaemon,

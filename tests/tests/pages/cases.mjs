@@ -6,6 +6,7 @@ import { readFileSync, readdirSync, statSync } from "node:fs";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
 import { details } from "./details.mjs";
+import { truth } from "./truth.mjs";
 import { dies, large, load, swarm, task } from "./swarm.mjs";
 
 const require = createRequire(import.meta.url);
@@ -240,8 +241,7 @@ async function changes({ manager, page, open }) {
   await page.getByRole("button", { name: "One task more" }).click();
   await page.getByRole("button", { name: "Scale" }).click();
   await page.getByText("of 9 running").waitFor();
-  const [{ version, spec }] = manager.changes;
-  assert.deepEqual([version, spec.Mode.Replicated.Replicas], ["7", 9]);
+  assert.deepEqual(manager.changes, [{ version: 7, change: { scale: 9 } }]);
   // The stream can overtake the response to the change. That response closes all forms.
   await page.getByRole("button", { name: "Replace tasks", disabled: false }).waitFor();
   await page.getByRole("button", { name: "Update image" }).click();
@@ -249,12 +249,14 @@ async function changes({ manager, page, open }) {
   await page.getByRole("button", { name: "Update", exact: true }).click();
   await page.getByRole("alert").getByText("no such image: nowhere").waitFor();
   await accessible(page);
+  await page.getByRole("button", { name: "Replace tasks" }).click();
+  await accessible(page);
   await Promise.all([
-    page.waitForResponse((response) => response.url().includes("/update?")),
-    page.getByRole("button", { name: "Replace tasks" }).click(),
+    page.waitForResponse((response) => response.url().endsWith("/change")),
+    page.getByRole("button", { name: "Replace the tasks" }).click(),
   ]);
   await page.getByRole("alert").waitFor({ state: "detached" });
-  assert.equal(manager.changes.at(-1).spec.TaskTemplate.ForceUpdate, 1);
+  assert.equal(manager.changes.at(-1).change, "replace");
 }
 
 async function keys({ page, open }) {
@@ -340,6 +342,7 @@ async function files() {
 
 export const cases = [
   ...drawn,
+  ...truth,
   ...details,
   ["a_picture_for_the_readme", readme, { viewport: { width: 1240, height: 900 }, deviceScaleFactor: 1.1, reducedMotion: "reduce" }],
   ["a_link_opens_a_session", login],

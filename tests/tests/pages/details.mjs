@@ -75,9 +75,9 @@ async function stacks({ manager, page, open }) {
   await page.getByRole("link", { name: "Services", exact: true }).click();
   await page.getByRole("heading", { name: "Without a stack" }).waitFor();
   const groups = await page
-    .locator("table")
+    .locator("section")
     .evaluateAll((tables) => tables.map((table) => [...table.querySelectorAll("h2, tbody th")].map((cell) => cell.textContent)));
-  assert.deepEqual(groups, [["blog", "blog_db"], ["shop", "shop_db", "shop_web"], ["Without a stack", "alone", "shop"]]);
+  assert.deepEqual(groups, [["blog", "db"], ["shop", "db", "web"], ["Without a stack", "alone", "shop"]]);
   await page.getByRole("row").filter({ hasText: "1/2" }).getByRole("link", { name: "shop_web" }).click();
   await page.getByText("1 of 2 running").waitFor();
 }

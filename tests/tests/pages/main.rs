@@ -1,5 +1,5 @@
 //! Tests the dashboard in a headless Chromium, with fixed data (`swarm.mjs`) instead of a swarm. The test
-//! cases are in `cases.mjs` and `details.mjs`.
+//! cases are in `cases.mjs`, `details.mjs` and `truth.mjs`.
 //!
 //! The test saves a screenshot of every page in `target/pages/`. When the page's look changes, copy
 //! `readme.png` from there to `docs/images/dashboard.png`. To view the pages in a browser, run

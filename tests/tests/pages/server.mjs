@@ -83,8 +83,8 @@ export class Manager {
     if (path.startsWith("/skep/explain/")) return json(response, WHY);
     if (kind === "tasks" && rest === "logs") return this.taskLog(id, Number(url.searchParams.get("tail")), response);
     if (kind === "services" && rest === "logs") return this.logs(id, response);
-    if (kind === "services" && rest === "update") return this.update(request, url, await bodyOf(request), id, response);
-    if (kind === "services") return json(response, { Version: { Index: 7 }, Spec: this.spec(id) });
+    if (kind === "services" && rest === "change") return this.update(JSON.parse(await bodyOf(request)), id, response);
+    if (kind === "services" && rest === "rollback") return json(response, { refusal: "the service has no previous version" });
     return json(response, { message: "page not found" }, 404);
   }
 
@@ -100,29 +100,20 @@ export class Manager {
     await this.resumed;
     response.writeHead(200, { "Content-Type": "text/event-stream" });
     this.streams.add(response);
-    response.on("close", () => this.streams.delete(response));
-    this.greet(response);
-  }
-
-  spec(id) {
-    const service = this.state.services[id];
-    return {
-      Name: service.name,
-      Mode: { Replicated: { Replicas: service.desired } },
-      TaskTemplate: { ContainerSpec: { Image: service.image } },
-    };
+    const heartbeats = setInterval(() => this.isSilent || send(response, "heartbeat", { at: this.state.at }), 2000);
+    response.on("close", () => {
+      clearInterval(heartbeats);
+      this.streams.delete(response);
+    });
+    if (!this.isSilent) this.greet(response);
   }
 
   /** Keeps what was asked, and does what can be seen of it. */
-  update(request, url, body, id, response) {
-    const spec = JSON.parse(body);
-    this.changes.push({
-      version: url.searchParams.get("version"),
-      rollback: url.searchParams.get("rollback"),
-      spec,
-    });
-    if (spec.TaskTemplate.ContainerSpec.Image === "nowhere") return json(response, { message: "no such image: nowhere" }, 400);
-    this.change({ services: { [id]: { ...this.state.services[id], desired: spec.Mode.Replicated.Replicas } } });
+  update(request, id, response) {
+    this.changes.push(request);
+    const { image, scale } = request.change;
+    if (image === "nowhere") return json(response, { message: "no such image: nowhere" }, 400);
+    if (scale !== undefined) this.change({ services: { [id]: { ...this.state.services[id], desired: scale } } });
     return json(response, { Warnings: null });
   }
 

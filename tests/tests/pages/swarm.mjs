@@ -54,6 +54,8 @@ function service(name, wanted, count, at, settings = {}) {
     stack: name.includes("_") ? name.split("_")[0] : "",
     image: "example/app:1.4",
     mode: wanted === "global" ? "global" : "replicated",
+    version: 7,
+    stops_on_update: false,
     desired: count,
     running: count,
     completed: 0,
@@ -63,7 +65,7 @@ function service(name, wanted, count, at, settings = {}) {
     update: null,
     ports: [],
     networks: ["back"],
-    hosts: [],
+    routes: [],
     ...settings,
   };
 }
@@ -117,7 +119,9 @@ export function load(state, turn = 0) {
   };
 }
 
-const web = { networks: ["front", "back"], hosts: ["shop.example.com"], image: "example/shop:2.8.1" };
+export const route = (rule, state = "open", error = "") => ({ rule, state, error });
+
+const web = { networks: ["front", "back"], routes: [route("Host(`shop.example.com`)")], image: "example/shop:2.8.1" };
 
 /** What the README shows: a shop that is being updated, with one thing that is wrong. */
 export function shop() {
@@ -128,7 +132,7 @@ export function shop() {
     ["shop_cache", 3, { image: "redis:8.2" }],
     ["shop_db", 1, { image: "postgres:18.1" }],
     ["shop_search", 6, { image: "example/search:3.1" }],
-    ["blog", 2, { networks: ["front"], hosts: ["blog.example.com"], image: "ghost:6.10" }],
+    ["blog", 2, { networks: ["front"], routes: [route("Host(`blog.example.com`)")], image: "ghost:6.10" }],
     ["mail", 2, { ports: [{ published: 25, target: 2525, protocol: "tcp", mode: "ingress" }], image: "example/mail:1.9" }],
     ["report", 0, { mode: "cron", image: "example/report:1.0" }],
     [

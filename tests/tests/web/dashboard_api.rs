@@ -27,7 +27,11 @@ fn the_dashboard_follows_the_swarm(fixture: &Fixture) -> Result<()> {
         "seen",
         1,
         &[],
-        &["--env", "PASSWORD=hunter2", "--label", "dsn=db://me:hunter2@db"],
+        &[
+            "--env=PASSWORD=hunter2",
+            "--label=dsn=db://me:hunter2@db",
+            "--update-delay=1s",
+        ],
     )?;
 
     let reader = Browser::open(fixture.node(3), &fixture.node(1).skep(&["ui", "link"])?)?;
@@ -50,7 +54,7 @@ fn the_dashboard_follows_the_swarm(fixture: &Fixture) -> Result<()> {
     let (status, text) = reader.get("/api/services/seen")?;
     ensure!(status == 200 && !text.contains("hunter2"), "{text}");
     let service: Value = serde_json::from_str(&text)?;
-    let (status, text) = reader.scale(&service, 2)?;
+    let (status, text) = reader.change(&service, &json!({"scale": 2}))?;
     ensure!(
         status == 403,
         "a link for reading changes services: {status} {text}"
@@ -79,9 +83,12 @@ fn scaled(fixture: &Fixture, service: &Value, seen: &std::path::Path) -> Result<
         .node(2)
         .skep(&["ui", "link", "--allow-changes", "--for", "5m"])?;
     let writer = Browser::open(fixture.node(2), &link)?;
-    let (status, text) = writer.scale(service, 2)?;
+    let (status, text) = writer.change(service, &json!({"scale": 2}))?;
     ensure!(status == 200, "{status} {text}");
     until("two tasks on the page", DEFAULT_TIMEOUT, || has(r#""running":2"#))?;
+    until("a heartbeat", DEFAULT_TIMEOUT, || has("event: heartbeat"))?;
+    let (status, text) = writer.change(service, &json!({"scale": 3}))?;
+    ensure!(status == 409, "an old version is changed: {status} {text}");
     until("the load of nodes", DEFAULT_TIMEOUT, || has(r#""cpus":"#))?;
     let environment = fixture.docker(&[
         "service",
@@ -95,28 +102,20 @@ fn scaled(fixture: &Fixture, service: &Value, seen: &std::path::Path) -> Result<
 }
 
 fn changes_have_limits(fixture: &Fixture, writer: &Browser<'_>) -> Result<()> {
-    let change = |image: Option<&str>, option: &str| {
-        let service: Value = serde_json::from_str(&writer.get("/api/services/seen")?.1)?;
-        let mut spec = service["Spec"].clone();
-        if let Some(image) = image {
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.into();
-        }
-        let path = format!(
-            "/api/services/seen/update?version={}{option}",
-            service["Version"]["Index"]
-        );
-        writer.curl(&path, &["--data", &spec.to_string()])
+    let change = |change: Value| {
+        let service = serde_json::from_str(&writer.get("/api/services/seen")?.1)?;
+        writer.change(&service, &change)
     };
-    let (status, text) = change(Some("busybox"), "")?;
+    let (status, text) = change(json!({"image": "busybox"}))?;
     ensure!(status == 403, "another image is taken: {status} {text}");
-    let (status, text) = change(None, "&rollback=previous")?;
+    let (status, text) = change(json!("rollback"))?;
     ensure!(
         status == 200,
         "the page cannot undo its own change: {status} {text}"
     );
     fixture.docker(&["service", "update", "--detach", "--label-rm", "dsn", "seen"])?;
     until("the refusal of a rollback", DEFAULT_TIMEOUT, || {
-        let (status, text) = change(None, "&rollback=previous")?;
+        let (status, text) = change(json!("rollback"))?;
         ensure!(status == 403, "more is rolled back: {status} {text}");
         Ok(Some(()))
     })?;
@@ -152,17 +151,15 @@ impl Browser<'_> {
         self.curl(path, &[])
     }
 
-    /// Scales as the dashboard does, with the spec that it was shown.
-    fn scale(&self, service: &Value, replicas: u64) -> Result<(u16, String)> {
-        let mut spec = service["Spec"].clone();
-        spec["Mode"]["Replicated"]["Replicas"] = json!(replicas);
-        let path = format!(
-            "/api/services/seen/update?version={}",
-            service["Version"]["Index"]
-        );
+    /// Changes the version of the service that the client was shown.
+    fn change(&self, service: &Value, change: &Value) -> Result<(u16, String)> {
+        let request = json!({"version": service["Version"]["Index"], "change": change});
         // Over HTTP/2, a refusal that overtakes the body resets the stream (RFC 9113, 8.1), and curl 7.88
         // reports that as an error.
-        self.curl(&path, &["--http1.1", "--data", &spec.to_string()])
+        self.curl(
+            "/api/services/seen/change",
+            &["--http1.1", "--data", &request.to_string()],
+        )
     }
 
     fn follow(&self, events: File) -> Result<std::process::Child> {

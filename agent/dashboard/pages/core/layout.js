@@ -14,16 +14,31 @@ export const MIN_LABELED_WIDTH = 118;
 export const MIN_HORIZONTAL_WIDTH = 46;
 /** Narrower columns show no name, unless the node needs attention. */
 export const MIN_NAMED_WIDTH = 11;
+const MIN_NAMES_WIDTH = 206;
+/** The share of the picture that the names may take. Longer names wrap. */
+const MAX_NAMES_SHARE = 0.36;
+const NAME_LINE_HEIGHT = 18;
+/** The space that a name leaves for its indent, its count and the gaps, and for the mark of a paused update. */
+const COUNT_WIDTH = 120;
+const PAUSED_WIDTH = 56;
+/** The space that a heading leaves for its arrow, and for the summary of a collapsed stack. */
+const ARROW_WIDTH = 40;
+const SUMMARY_WIDTH = 170;
+
+export const headingId = (stack) => `stack ${stack}`;
 
 /**
- * `space` has the available `width` and `height`, `hasTraffic` if arcs need a margin, and `isNarrow` on a
- * phone, where names go above their row. Unchanged parts of the `old` layout are reused. Returns `columns`
- * and `rows` in pixels. A row's `positions` are relative to its `middle`, so they stay the same when the row
- * grows.
+ * `space` has the available `width` and `height`, `hasTraffic` if arcs need a margin, `isNarrow` on a phone,
+ * where names go above their row, and the function `textWidth`. Unchanged parts of the `old` layout are reused.
+ * Returns `columns`, `rows` and the stacks' `headings` in pixels. A row's `positions` are relative to its
+ * `middle`, so they stay the same when the row grows.
  */
 export function layout(model, space, old) {
   const margin = space.isNarrow || !space.hasTraffic ? 0 : Math.min(110, space.width * 0.1);
-  const left = margin + (space.isNarrow ? 0 : 206);
+  const longest = Math.max(0, ...model.stacks.flatMap((stack) => [...stack.labels.values()].map(space.textWidth)));
+  const names = space.isNarrow ? space.width : Math.max(MIN_NAMES_WIDTH, Math.min(longest + COUNT_WIDTH, Math.floor(space.width * MAX_NAMES_SHARE)));
+  const left = margin + (space.isNarrow ? 0 : names);
+  const textSpace = { ...space, names, headings: space.width - margin };
   const hasUnassigned = model.cells.some((cell) => !cell.task.node);
   const ids = [...(hasUnassigned ? [""] : []), ...model.nodes.map((node) => node.id)];
   const groups = model.services.map((service) => group(service.cells));
@@ -34,14 +49,17 @@ export function layout(model, space, old) {
   const columns = ids.map((id, at) => ({ id, x: left + at * width, width }));
   const allowed = SIZES.filter((size) => (!space.isNarrow || size < 34) && (!hasCaptions || size >= MIN_CAPTIONED_SIZE));
   const sizes = allowed.filter((size) => comb(size, width).width + (width < 30 ? 0 : 6) <= width);
-  const fits = (size) => rowsOf(model, groups, size, width, space).height <= space.height;
-  const size = sizes.find(fits) || sizes.at(-1) || SIZES.at(-1);
-  const { rows, height } = rowsOf(model, groups, size, width, space);
+  const heightOf = (size) => rowsOf(model, groups, size, width, textSpace).height;
+  // If even the smallest cells do not fit, the names take most of the height, and larger cells add little.
+  const minHeight = heightOf(sizes.at(-1) || SIZES.at(-1));
+  const maxHeight = minHeight > space.height ? 1.15 * minHeight : space.height;
+  const size = sizes.find((size) => heightOf(size) <= maxHeight) || SIZES.at(-1);
+  const { rows, headings, height } = rowsOf(model, groups, size, width, textSpace);
   const step = hasCaptions ? CAPTIONED_CELL_WIDTH : comb(size, width).step;
   rows.forEach((row, at) => {
     row.positions = positions(columns, groups[at], size, width, step);
   });
-  return reuseUnchanged({ size, margin, left, height, hasCaptions, columns, rows }, old);
+  return reuseUnchanged({ size, margin, left, height, hasCaptions, columns, rows, headings }, old);
 }
 
 function reuseUnchanged(plan, old) {
@@ -56,6 +74,7 @@ function reuseUnchanged(plan, old) {
   const areSame = (now, before) => now.length === before.length && now.every((one, at) => isSame(one, before[at]));
   plan.columns = areSame(plan.columns, old.columns) ? old.columns : plan.columns;
   plan.rows = areSame(plan.rows, old.rows) ? old.rows : plan.rows;
+  plan.headings = areSame(plan.headings, old.headings) ? old.headings : plan.headings;
   return isSame(plan, old) ? old : plan;
 }
 
@@ -100,24 +119,32 @@ const perLine = (size, width) => {
   return Math.max(1, Math.floor((width - (width < 30 ? 0 : 10) - shift) / step));
 };
 
+/** `space` also has the widths for `names` and `headings`. No name is cut off, so a row is as high as its wrapped name. */
 function rowsOf(model, groups, size, width, space) {
   const { line } = comb(size, width);
   const minHeight = space.isNarrow ? 0 : size < 14 ? 19 : 30;
-  const above = space.isNarrow ? 24 : 0;
+  const textHeight = (text, width) => NAME_LINE_HEIGHT * Math.ceil(space.textWidth(text) / Math.max(width, COUNT_WIDTH / 4));
+  const [rows, headings] = [[], []];
   let y = 0;
-  let stack = null;
-  const rows = model.services.map((service, at) => {
-    if (stack !== null && service.stack !== stack) y += size < 14 ? 4 : 10;
-    stack = service.stack;
-    const maxCells = Math.max(0, ...[...groups[at].values()].map((cells) => cells.length));
-    const lines = Math.ceil(maxCells / perLine(size, width));
-    const comb = lines > 0 ? size + (lines - 1) * line : 0;
-    const height = above + Math.round(Math.max(minHeight, comb + (size < 14 ? 5 : 12)));
-    const row = { id: service.id, y, height, middle: y + (above + height) / 2 };
-    y += height;
-    return row;
-  });
-  return { rows, height: y };
+  for (const stack of model.stacks) {
+    if (stack.name) {
+      const height = textHeight(stack.name, space.headings - ARROW_WIDTH - (stack.isCollapsed ? SUMMARY_WIDTH : 0)) + 14;
+      headings.push({ id: headingId(stack.name), y, height });
+      y += height;
+    }
+    for (const service of stack.isCollapsed ? [] : stack.services) {
+      const isPaused = service.update?.state.endsWith("paused");
+      const name = textHeight(stack.labels.get(service.id), space.names - COUNT_WIDTH - (isPaused ? PAUSED_WIDTH : 0));
+      const above = space.isNarrow ? name + 6 : 0;
+      const maxCells = Math.max(0, ...[...groups[rows.length].values()].map((cells) => cells.length));
+      const lines = Math.ceil(maxCells / perLine(size, width));
+      const comb = lines > 0 ? size + (lines - 1) * line : 0;
+      const height = above + Math.round(Math.max(minHeight, space.isNarrow ? 0 : name + 1, comb + (size < 14 ? 5 : 12)));
+      rows.push({ id: service.id, y, height, middle: y + (above + height) / 2 });
+      y += height;
+    }
+  }
+  return { rows, headings, height: y };
 }
 
 function positions(columns, group, size, width, step) {

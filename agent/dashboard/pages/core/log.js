@@ -2,9 +2,18 @@
 //! task. Pure functions.
 
 const HEADER_SIZE = 8;
-/** Terminal escape sequences for colours and cursor movement. */
-// eslint-disable-next-line no-control-regex
-const ESCAPES = /\u001b\[[0-9;?]*[A-Za-z]|\u001b[()][A-B0-2]|\r/g;
+/** The escape sequences of ECMA-48. Docker splits long lines, so a sequence may lack its end. */
+const ESCAPES = new RegExp(
+  [
+    // Strings, such as titles and the targets of links.
+    String.raw`(?:\x1b[\]PX^_]|[\x90\x98\x9d-\x9f])[^\x07\x1b\x9c]*`,
+    // Control sequences, such as colours and cursor movement.
+    String.raw`(?:\x1b\[|\x9b)[0-?]*[ -/]*[@-~]?`,
+    // Other escapes, and the control characters except tab and line feed. They include the ends of strings.
+    String.raw`\x1b[ -/]*[0-~]|[\x00-\x08\x0b-\x1f\x7f-\x9f]`,
+  ].join("|"),
+  "g",
+);
 
 /** Returns a function that takes the response's chunks and returns complete lines. Tasks with a TTY are not framed. */
 export function readerOf(response) {

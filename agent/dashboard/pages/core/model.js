@@ -17,9 +17,7 @@ const UNWANTED = new Set(["shutdown", "remove"]);
  */
 export function derive(state, old) {
   const nodes = entries(state.nodes).sort((a, b) => compare(a.name, b.name));
-  const services = entries(state.services).sort(
-    (a, b) => gatewayFirst(a) - gatewayFirst(b) || compare(a.stack || a.name, b.stack || b.name) || compare(a.name, b.name),
-  );
+  const services = entries(state.services).sort((a, b) => gatewayFirst(a) - gatewayFirst(b) || compare(a.name, b.name));
   const slots = new Map();
   const cells = new Map(services.map((service) => [service.id, []]));
   for (const [key, tasks] of group(state.tasks)) {
@@ -138,7 +136,7 @@ export const isCompleted = (service) => service.completed > 0 && expectedTasks(s
 /** The health that colours a service's running tasks. They work, even while other tasks start. */
 export const taskHealth = (service) => (service.health === "starting" ? "working" : service.health);
 
-const isLongRunning = (service) => service.mode === "replicated" || service.mode === "global";
+export const isLongRunning = (service) => service.mode === "replicated" || service.mode === "global";
 
 /** Summarizes the swarm in one sentence. */
 export function headline(state, model) {
@@ -160,10 +158,11 @@ export function findings(state, edges) {
     .filter((edge) => edge.dropped > 0)
     .map((edge) => {
       const [from, to] = [edge.from || "the outside", edge.to || "the outside"];
+      const service = edge.to || edge.from;
       return {
         severity: "warning",
-        text: `Packets from ${from} to ${to} are dropped: ${edge.reason || "no reason is known"}`,
-        advice: { command: `skep flows --verdict dropped --service ${edge.to || edge.from}` },
+        text: `Packets ${service ? `from ${from} to ${to}` : "of no service"} are dropped: ${edge.reason || "no reason is known"}`,
+        advice: { command: `skep flows --verdict dropped${service && ` --service ${service}`}` },
       };
     });
   const rank = (finding) => (finding.severity === "error" ? 0 : 1);

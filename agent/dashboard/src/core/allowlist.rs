@@ -5,8 +5,6 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::update_policy::UpdateRequest;
-
 /// How an allowed request is forwarded to the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -14,8 +12,10 @@ pub enum Action {
     Forward(String),
     /// Forwards the request, and redacts the response with `redact.rs`.
     Redact(String),
-    /// Updates a service, within the limits of `update_policy.rs`.
-    Update(UpdateRequest),
+    /// Changes this service, within the limits of `change.rs`.
+    Change(String),
+    /// Describes the version that a rollback of this service would restore.
+    DescribeRollback(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,26 +64,12 @@ pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Res
         ) => Ok(Action::Forward(target(query))),
         // Only the list is allowed. A single volume has its driver's options, which may include a password.
         ("GET", ["skep", "volumes"]) => Ok(Action::Forward(target(""))),
-        ("POST", ["services", service, "update"]) if can_change => parse_update(service, query)
-            .map(Action::Update)
-            .ok_or(AccessError::Unknown),
+        ("GET", ["services", service, "rollback"]) => Ok(Action::DescribeRollback(service.to_string())),
+        ("POST", ["services", service, "change"]) if can_change => Ok(Action::Change(service.to_string())),
         ("POST", ["skep", "cron", _, "run"]) if can_change => Ok(Action::Forward(target(""))),
-        ("POST", ["services", _, "update"] | ["skep", "cron", _, "run"]) => Err(AccessError::ReadOnly),
+        ("POST", ["services", _, "change"] | ["skep", "cron", _, "run"]) => Err(AccessError::ReadOnly),
         _ => Err(AccessError::Unknown),
     }
-}
-
-/// Parses an update request. Returns `None` if the query has an option that the dashboard does not use.
-fn parse_update(service: &str, query: &str) -> Option<UpdateRequest> {
-    let (version, is_rollback) = match query.strip_suffix("&rollback=previous") {
-        Some(version) => (version, true),
-        None => (query, false),
-    };
-    Some(UpdateRequest {
-        service: service.to_string(),
-        version: version.strip_prefix("version=")?.parse().ok()?,
-        is_rollback,
-    })
 }
 
 /// Restricts an events query to swarm events. Container events would reveal the commands that were run in
@@ -146,6 +132,7 @@ mod tests {
         }
         for path in [
             "/services/create",
+            "/services/x/update",
             "/nodes/x/update",
             "/containers/x/exec",
             "/exec/x/start",
@@ -170,9 +157,9 @@ mod tests {
             authorize("GET", read, "follow=1", false),
             Ok(Action::Forward(target))
         );
-        for path in ["/services/web/update", "/skep/cron/dump/run"] {
+        for path in ["/services/web/change", "/skep/cron/dump/run"] {
             assert_eq!(authorize("POST", path, "", false), Err(AccessError::ReadOnly));
-            assert!(authorize("POST", path, "version=7", true).is_ok());
+            assert!(authorize("POST", path, "", true).is_ok());
         }
         let hidden = Action::Redact("/services/web".to_string());
         assert_eq!(authorize("GET", "/services/web", "", true), Ok(hidden));
@@ -197,23 +184,10 @@ mod tests {
 
     #[test]
     fn query_options_cannot_bypass_checks() {
-        let update = |query| authorize("POST", "/services/web/update", query, true);
-        let Ok(Action::Update(request)) = update("version=7&rollback=previous") else {
-            panic!("a rollback is refused");
-        };
-        assert!(request.is_rollback);
         assert_eq!(
-            request.target(),
-            "/services/web/update?version=7&rollback=previous"
+            authorize("POST", "/services/web/change", "rollback=previous", true),
+            Ok(Action::Change("web".to_string()))
         );
-        for query in [
-            "rollback=previous&version=7",
-            "version=7&%72ollback=previous",
-            "version=7&registryAuthFrom=previous-spec",
-            "version=7&version=8",
-        ] {
-            assert_eq!(update(query), Err(AccessError::Unknown), "{query}");
-        }
         let guess = r#"filters={"label":["password=hunter2"]}"#;
         assert_eq!(
             authorize("GET", "/services", guess, false),

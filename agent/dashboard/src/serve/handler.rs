@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 use super::limits::ConnectionPermit;
 use crate::core::allowlist::{AccessError, Action, authorize};
 use crate::core::assets::find_asset;
+use crate::core::change::{self, ChangeError, ChangeRequest};
 use crate::core::redact::redact;
 use crate::core::token::{Grant, Key};
-use crate::core::update_policy::{UpdateError, UpdateRequest, apply_update};
 use crate::io::api::{ResponseBody, call_api};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -177,45 +177,50 @@ async fn forward_to_api(
             Ok(response.map(BodyExt::boxed_unsync))
         }
         Action::Redact(target) => {
-            let (status, mut value) = client.get_json(&target).await?;
+            let (status, mut value) = client.call(&Method::GET, &target, Bytes::new()).await?;
             redact(&mut value);
             Ok(full_response(status, "application/json", value.to_string()))
         }
-        Action::Update(update_request) => {
-            let requested = read_body(body, MAX_REQUEST_SIZE).await?;
-            let requested = serde_json::from_slice(&requested);
-            let requested: Value = requested.map_err(|error| http_error(StatusCode::BAD_REQUEST, error))?;
-            let spec = updated_spec(&client, &update_request, &requested).await?;
-            let target = update_request.target();
-            let response = client
-                .send(&parts.method, &target, spec.to_string().into())
-                .await?;
-            Ok(response.map(BodyExt::boxed_unsync))
+        Action::DescribeRollback(service) => {
+            let rollback = match change::rollback_target(&client.service(&service).await?) {
+                Ok(target) => json!({"target": target}),
+                Err(refusal) => json!({"refusal": refusal.to_string()}),
+            };
+            Ok(full_response(
+                StatusCode::OK,
+                "application/json",
+                rollback.to_string(),
+            ))
+        }
+        Action::Change(service) => {
+            let request = serde_json::from_slice(&read_body(body, MAX_REQUEST_SIZE).await?);
+            let request = request.map_err(|error| http_error(StatusCode::BAD_REQUEST, error))?;
+            change_service(&client, &service, &request).await
         }
     }
 }
 
-async fn updated_spec(
-    client: &ApiClient<'_>,
-    request: &UpdateRequest,
-    requested: &Value,
-) -> Result<Value, HttpError> {
-    let (status, current) = client.get_json(&format!("/services/{}", request.service)).await?;
-    if !status.is_success() {
-        return Err(http_error(
-            status,
-            current["message"].as_str().unwrap_or_default(),
-        ));
+async fn change_service(client: &ApiClient<'_>, service: &str, request: &ChangeRequest) -> HandlerResult {
+    let spec = change::changed_spec(&client.service(service).await?, request)?;
+    let target = format!("/services/{service}/update?{}", request.query());
+    let (status, response) = client
+        .call(&Method::POST, &target, spec.to_string().into())
+        .await?;
+    if change::is_version_conflict(&response) {
+        return Err(ChangeError::Outdated.into());
     }
-    apply_update(&current, requested, request).map_err(|error| {
+    Ok(full_response(status, "application/json", response.to_string()))
+}
+
+impl From<ChangeError> for HttpError {
+    fn from(error: ChangeError) -> HttpError {
         let status = match error {
-            UpdateError::Outdated => StatusCode::CONFLICT,
-            UpdateError::ForbiddenField | UpdateError::Repository | UpdateError::Rollback => {
-                StatusCode::FORBIDDEN
-            }
+            ChangeError::Outdated | ChangeError::NoPreviousVersion => StatusCode::CONFLICT,
+            ChangeError::NotReplicated => StatusCode::BAD_REQUEST,
+            ChangeError::Repository | ChangeError::Rollback => StatusCode::FORBIDDEN,
         };
         http_error(status, error)
-    })
+    }
 }
 
 /// A client for this node's API. Its responses end when the browser's session ends.
@@ -251,8 +256,27 @@ impl ApiClient<'_> {
         Ok(Response::from_parts(parts, body))
     }
 
-    async fn get_json(&self, target: &str) -> Result<(StatusCode, Value), HttpError> {
-        let response = self.send(&Method::GET, target, Bytes::new()).await?;
+    /// Returns the service as the API shows it, with its hidden values.
+    async fn service(&self, name: &str) -> Result<Value, HttpError> {
+        let target = format!("/services/{name}");
+        let (status, service) = self.call(&Method::GET, &target, Bytes::new()).await?;
+        match status.is_success() {
+            true => Ok(service),
+            false => Err(http_error(
+                status,
+                service["message"].as_str().unwrap_or_default(),
+            )),
+        }
+    }
+
+    /// Sends a request, and parses the response as JSON.
+    async fn call(
+        &self,
+        method: &Method,
+        target: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, Value), HttpError> {
+        let response = self.send(method, target, body).await?;
         let status = response.status();
         let content = read_body(response.into_body(), MAX_RESPONSE_SIZE).await?;
         let value = serde_json::from_slice(&content);

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use skep_api::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
-    NodeDaemon,
+    NodeDaemon, Route,
 };
 use skep_common::blocking::in_place;
 use skep_common::chain;
@@ -224,6 +224,11 @@ impl NodeDaemon for Daemon {
 
     fn floating_ips(&self) -> FloatingIpStatusList {
         status_endpoints::floating_ips(self)
+    }
+
+    fn routes(&self) -> BTreeMap<String, Vec<Route>> {
+        let state = self.manager().map(|manager| manager.state().borrow().clone());
+        state.map_or_default(|state| skep_dashboard::routes(&state))
     }
 
     async fn probe_address(&self, address: Address, interface: &str) -> Result<AddressUse, ApiError> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use skep_model::api::condition::{Condition, Reporting, State};
-use skep_model::api::dashboard_events::ServiceHealth;
-use skep_model::api::finding::{Finding, Severity};
+use skep_model::api::finding::{Finding, FindingId, Severity};
+
+use super::dashboard_events::ServiceHealth;
 
 const KINDS: [&str; 4] = ["service", "cron-job", "route", "published-port"];
 
@@ -19,10 +20,8 @@ pub fn service_health(conditions: &[Condition]) -> BTreeMap<String, ServiceHealt
             State::Working => ServiceHealth::Working,
             State::Starting => ServiceHealth::Starting,
             State::Unknown { .. } => ServiceHealth::Unknown,
-            State::Failing { findings } => match findings.iter().map(|finding| finding.severity).max() {
-                Some(Severity::Error) => ServiceHealth::Error,
-                Some(Severity::Warning) | None => ServiceHealth::Warning,
-            },
+            State::Failing { findings } if findings.iter().any(is_failure) => ServiceHealth::Error,
+            State::Failing { .. } => ServiceHealth::Warning,
         };
         // A published port is named `SERVICE:PORT/PROTOCOL`.
         let name = condition.object.split(':').next().unwrap_or_default();
@@ -30,6 +29,11 @@ pub fn service_health(conditions: &[Condition]) -> BTreeMap<String, ServiceHealt
         *worst = health.max(*worst);
     }
     services
+}
+
+/// A crash loop is only a warning while some task may serve, but it must not look like a service that starts.
+fn is_failure(finding: &Finding) -> bool {
+    finding.severity == Severity::Error || matches!(finding.id, FindingId::CrashLoop | FindingId::EarlyCrash)
 }
 
 /// Returns the findings that colour a service, but that the status omits because it lists their cause.
@@ -48,9 +52,22 @@ pub fn effects(conditions: &[Condition]) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::api::finding::FindingId;
-
     use super::*;
+
+    #[test]
+    fn a_crash_loop_is_an_error() {
+        for (id, expected) in [
+            (FindingId::CrashLoop, ServiceHealth::Error),
+            (FindingId::EarlyCrash, ServiceHealth::Error),
+            (FindingId::Update, ServiceHealth::Warning),
+        ] {
+            let condition = Condition {
+                kind: "service".to_string(),
+                ..Condition::failing("web", Finding::warning(id, "text", ""))
+            };
+            assert_eq!(service_health(&[condition])["web"], expected);
+        }
+    }
 
     #[test]
     fn a_port_that_fails_on_a_node_is_an_effect() {

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::api::dashboard_events::{DiskUsage, NodeLoad, TaskLoad};
 use skep_model::{NodeId, NodeUsageStats, TaskUsageStats};
 
+use super::dashboard_events::{DiskUsage, NodeLoad, TaskLoad};
 use super::dashboard_objects::{Objects, encode_objects, push_changes};
 
 /// Measurements by node id.

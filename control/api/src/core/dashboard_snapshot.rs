@@ -5,11 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_model::api::dashboard_events::{self, ServiceHealth};
 use skep_model::api::finding::{Finding, Health};
 use skep_model::*;
 use skep_orchestrator::floating_ip::format_ip;
-use skep_orchestrator::gateway::{is_exposed, is_strict};
 use skep_orchestrator::ipam::Subnets;
 use skep_orchestrator::network::encryption::is_encrypted;
 use skep_orchestrator::public_errors::public_error;
@@ -19,6 +17,7 @@ use skep_orchestrator::state::{
 use skep_orchestrator::swarm_summary::{self, ServiceTasks};
 use skep_orchestrator::task_diff::is_up_to_date;
 
+use super::dashboard_events::{self, Route, ServiceHealth};
 use super::dashboard_objects::{self, Objects, encode, encode_objects, encode_or_reuse, push_member};
 use super::dto::node::message;
 
@@ -56,6 +55,8 @@ pub struct RuntimeStatus {
     pub effects: Vec<Finding>,
     /// The health of each service, by name.
     pub services: BTreeMap<String, ServiceHealth>,
+    /// The routes of each service, by name.
+    pub routes: BTreeMap<String, Vec<Route>>,
     /// For each floating IP, the name of the node that currently holds it.
     pub active_nodes: BTreeMap<String, String>,
 }
@@ -169,24 +170,14 @@ fn services<'a>(
     state: &'a ClusterState,
     status: &RuntimeStatus,
 ) -> impl Iterator<Item = (&'a str, dashboard_events::Service)> {
-    let is_strict = is_strict(state);
     let services = swarm_summary::services(state).into_iter();
-    services.map(move |entry| {
-        // The status is polled, so it lacks a new service.
-        let health = status.services.get(&entry.service.spec.name).copied();
-        let health = health.unwrap_or(ServiceHealth::Starting);
-        (
-            entry.service.id.as_str(),
-            service(state, &entry, health, is_strict),
-        )
-    })
+    services.map(move |entry| (entry.service.id.as_str(), service(state, &entry, status)))
 }
 
 fn service(
     state: &ClusterState,
     counted: &ServiceTasks,
-    health: ServiceHealth,
-    is_strict: bool,
+    runtime: &RuntimeStatus,
 ) -> dashboard_events::Service {
     let ServiceTasks {
         service,
@@ -194,6 +185,7 @@ fn service(
         status,
     } = counted;
     let spec = &service.spec;
+    let (desired, completed) = desired_and_completed(counted);
     let ports = service.ports.iter().map(|port| dashboard_events::Port {
         published: port.published_port,
         target: port.target_port,
@@ -206,13 +198,13 @@ fn service(
         stack: spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
         image: bare_image(&spec.task.container.image).to_string(),
         mode: mode(service),
-        desired: status.desired_tasks,
+        version: service.user_version,
+        desired,
         running: status.running_tasks,
-        completed: match counted.is_long_running() {
-            true => status.desired_tasks.saturating_sub(counted.expected_tasks()),
-            false => 0,
-        },
-        health,
+        completed,
+        stops_on_update: stops_on_update(counted),
+        // The status is polled, so it lacks a new service.
+        health: (runtime.services.get(&spec.name).copied()).unwrap_or(ServiceHealth::Starting),
         created_at: to_millis(service.meta.created_at),
         updated_at: to_millis(service.meta.updated_at),
         update: service
@@ -221,8 +213,29 @@ fn service(
             .map(|status| update_progress(state, service, status, tasks)),
         ports: ports.collect(),
         networks: networks.map(|network| network.target.clone()).collect(),
-        hosts: hosts(spec, is_strict).into_iter().map(String::from).collect(),
+        routes: runtime.routes.get(&spec.name).cloned().unwrap_or_default(),
     }
+}
+
+/// Returns how many tasks the service wants, and how many of them have completed for good.
+fn desired_and_completed(counted: &ServiceTasks) -> (u64, u64) {
+    let (desired, completed) = (counted.status.desired_tasks, counted.status.completed_tasks);
+    match &counted.service.spec.mode {
+        _ if counted.service.cron.is_some() => (desired, 0),
+        Some(ServiceMode::ReplicatedJob(job)) => (job.total_completions, completed),
+        Some(ServiceMode::GlobalJob(_)) => (desired + completed, completed),
+        _ => (desired, desired.saturating_sub(counted.expected_tasks())),
+    }
+}
+
+fn stops_on_update(counted: &ServiceTasks) -> bool {
+    let config = counted.service.spec.update;
+    let config = config.unwrap_or_else(UpdateConfig::swarm_default);
+    let running = counted.status.running_tasks;
+    counted.is_long_running()
+        && running > 0
+        && config.order() != UpdateOrder::StartFirst
+        && (config.parallelism == 0 || config.parallelism >= running)
 }
 
 fn mode(service: &Service) -> &'static str {
@@ -261,28 +274,6 @@ fn update_progress(
 /// Strips the digest from an image reference.
 fn bare_image(image: &str) -> &str {
     image.split_once('@').map_or(image, |(image, _)| image)
-}
-
-/// The host names that the gateway routes to the service, according to its labels.
-fn hosts(spec: &ServiceSpec, is_strict: bool) -> Vec<&str> {
-    if !is_exposed(&spec.labels, is_strict) {
-        return Vec::new();
-    }
-    let rules = spec.labels.iter().filter(|(key, _)| key.ends_with(".rule"));
-    let named: BTreeSet<&str> = rules.flat_map(|(_, rule)| rule_hosts(rule)).collect();
-    match named.is_empty() {
-        true => vec![&spec.name],
-        false => named.into_iter().collect(),
-    }
-}
-
-/// Extracts the host names from a rule such as ``Host(`a.example.com`) && PathPrefix(`/x`)``.
-fn rule_hosts(rule: &str) -> impl Iterator<Item = &str> {
-    let matchers = rule.split("Host(").skip(1);
-    matchers.flat_map(|rest| {
-        let inner = rest.split(')').next().unwrap_or_default();
-        inner.split(['`', '"']).skip(1).step_by(2)
-    })
 }
 
 /// Returns the tasks that the dashboard shows: all that have not ended, and the newest ended task of each
@@ -375,6 +366,11 @@ pub fn full_event(snapshot: &Snapshot, at: Timestamp, local_name: &str, can_chan
     }
     text.push('}');
     text
+}
+
+/// Encodes the event that tells an idle client the time, and that its connection works.
+pub fn heartbeat_event(at: Timestamp) -> String {
+    encode(&dashboard_events::ChangeHeader { at: to_millis(at) })
 }
 
 /// Encodes the changes from `old` to `new`. Returns `None` if there are none.

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use skep_model::Flow;
-use skep_model::api::dashboard_events::TrafficEdge;
 
+use super::dashboard_events::TrafficEdge;
 use super::dashboard_load::round_to_bits;
 use super::dashboard_objects::{Objects, encode_objects, push_changes};
 
@@ -17,6 +17,8 @@ const MAX_IDLE_TICKS: u32 = 3;
 /// The number of significant bits that rounding keeps in the reported values. Adjacent rounded values differ
 /// by about a tenth.
 const SIGNIFICANT_BITS: u32 = 3;
+/// The drop reasons that occur in every healthy swarm, and lose no traffic.
+const HARMLESS_DROPS: [&str; 3] = ["floating_ip_arp", "membership_report", "no_receiver"];
 
 /// The traffic between pairs of services in the last few seconds.
 #[derive(Default)]
@@ -46,7 +48,7 @@ impl Traffic {
     }
 
     fn count(&mut self, flow: Flow) {
-        if !should_count(&flow) {
+        if !should_count(&flow) || HARMLESS_DROPS.contains(&flow.dropped.as_str()) {
             return;
         }
         let ends = (flow.from.service, flow.to.service);
@@ -164,6 +166,16 @@ mod tests {
                 "web>db": {"from": "web", "to": "db", "bytes": 192, "dropped": 2, "reason": "Invalid"},
             })
         );
+    }
+
+    #[test]
+    fn harmless_drops_are_not_traffic() {
+        for (reason, edges) in [("floating_ip_arp", 0), ("membership_report", 0), ("no_route", 1)] {
+            let flow = json!({"node": "n1", "packets": 1, "bytes": 42, "dropped": reason});
+            let mut traffic = Traffic::default();
+            traffic.add(flow.to_string().as_bytes());
+            assert_eq!(traffic.tick(&Objects::new()).len(), edges, "{reason}");
+        }
     }
 
     #[test]

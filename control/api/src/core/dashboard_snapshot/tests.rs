@@ -98,20 +98,50 @@ fn shows_only_last_finished_task_of_slot() {
     assert_eq!(shown, ["other", "runs", "second"]);
 }
 
+/// Returns the service `web` as the dashboard gets it. Each state is that of one slot's task.
+fn shown(web: Service, states: &[TaskState]) -> Value {
+    let tasks = (1..).zip(states).map(|(slot, state)| Task {
+        job_iteration: web.job.map(|job| job.iteration),
+        ..task(&format!("t{slot}"), slot, *state, 1)
+    });
+    let tasks = tasks.collect();
+    let snapshot = build_snapshot(&snapshot_input(&state(vec![web], tasks)), None);
+    read(&snapshot.services["web-id"])
+}
+
 #[test]
-fn extracts_hosts_from_rules() {
-    let mut spec = service("web", 1).spec;
-    assert_eq!(hosts(&spec, true), Vec::<&str>::new());
-    spec.labels.insert("skep.http.port".to_string(), "80".to_string());
-    assert_eq!(hosts(&spec, true), ["web"]);
-    spec.labels.insert(
-        "skep.http.routers.a.rule".to_string(),
-        "Host(`a.example.com`, `b.example.com`) && PathPrefix(`/x`) || Host(`c.example.com`)".to_string(),
-    );
-    assert_eq!(
-        hosts(&spec, true),
-        ["a.example.com", "b.example.com", "c.example.com"]
-    );
+fn a_job_counts_its_completions() {
+    let mut job = service("web", 0);
+    job.job = Some(Default::default());
+    job.spec.mode = Some(ServiceMode::ReplicatedJob(ReplicatedJob {
+        max_concurrent: 1,
+        total_completions: 3,
+    }));
+    let job = shown(job, &[TaskState::Complete, TaskState::Complete]);
+    assert_eq!([&job["completed"], &job["desired"]], [2, 3]);
+}
+
+#[test]
+fn an_update_stops_a_service_if_it_takes_all_tasks_first() {
+    for (running, parallelism, order, expected) in [
+        (1, 1, UpdateOrder::StopFirst, true),
+        (2, 0, UpdateOrder::StopFirst, true),
+        (2, 1, UpdateOrder::StopFirst, false),
+        (0, 1, UpdateOrder::StopFirst, false),
+        (1, 1, UpdateOrder::StartFirst, false),
+    ] {
+        let mut web = service("web", 2);
+        web.spec.update = Some(UpdateConfig {
+            parallelism,
+            order: order.into(),
+            ..UpdateConfig::default()
+        });
+        let web = shown(web, &vec![TaskState::Running; running]);
+        assert_eq!(
+            web["stops_on_update"], expected,
+            "{running} {parallelism} {order:?}"
+        );
+    }
 }
 
 #[test]
