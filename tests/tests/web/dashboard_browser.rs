@@ -1,39 +1,109 @@
-//! Tests the dashboard on a real swarm. A browser opens a link from `skep ui link` and scales a service.
-//! `tests/tests/pages/` tests the contents of the pages.
+//! Tests the dashboard in a browser on a real swarm. The cases are in `tests/tests/pages/live_cases.mjs`. They
+//! run in the client's namespaces, and ask this file to run their commands on the nodes. Their screenshots go to
+//! `target/pages/`.
 
-use anyhow::{Result, ensure};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Stdio};
+
+use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
+use serde::Deserialize;
+use serde_json::json;
 use skep_tests::suite::{Test, slow};
-use skep_tests::{swarm, tools, until, workspace};
+use skep_tests::{target_dir, tools, until, workspace};
 
-use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
+use super::{DEFAULT_TIMEOUT, examples};
 
-pub const TESTS: &[Test<Fixture>] = &[slow("a_browser_scales_a_service", a_browser_scales_a_service)];
+pub const TESTS: &[Test<Fixture>] = &[
+    slow("the_dashboard_uses_the_gateways_certificate", |fixture| {
+        with_dashboard(fixture, || check_gateway_certificate(fixture))
+    }),
+    slow("a_browser_changes_services", |fixture| run(fixture, "changes")),
+    slow("a_browser_opens_links", |fixture| run(fixture, "links")),
+    slow("a_browser_shows_routes", |fixture| run(fixture, "routes")),
+    slow("a_browser_shows_crashes_and_jobs", |fixture| {
+        run(fixture, "health")
+    }),
+    slow("a_browser_resumes_its_streams", |fixture| run(fixture, "restart")),
+    slow("a_browser_shows_long_names", |fixture| run(fixture, "names")).destructive(),
+    slow("a_browser_notices_a_dead_manager", |fixture| {
+        run(fixture, "silence")
+    })
+    .destructive(),
+    slow("a_browser_changes_the_examples", |fixture| {
+        examples::deploy_all(fixture)?;
+        run(fixture, "examples")
+    })
+    .destructive(),
+];
 
-fn a_browser_scales_a_service(fixture: &Fixture) -> Result<()> {
-    tools::require()?;
-    fixture.create("shop", 2, &[], &[])?;
-    let on = ["ui", "on", "--listen", "0.0.0.0:2378", "--allow-changes"];
-    fixture.node(1).skep(&on)?;
-    let result = click(fixture).and_then(|()| check_gateway_certificate(fixture));
-    fixture.node(1).skep(&["ui", "off"])?;
-    result?;
-    fixture.remove(&["shop"])
+/// One line of a case's output.
+#[derive(Deserialize)]
+struct Request {
+    node: usize,
+    action: Action,
+    arguments: Vec<String>,
 }
 
-/// Uses the link of another manager than the one that enabled the dashboard.
-fn click(fixture: &Fixture) -> Result<()> {
-    let link = fixture.node(2).skep(&["ui", "link", "--allow-changes"])?;
-    let link = link.split_whitespace().next().unwrap_or_default();
-    ensure!(link.starts_with("https://"), "no link: {link:?}");
-    let modules = format!("NODE_PATH={}", tools::node_modules().display());
-    let script = workspace().join("tests/tests/pages/click.mjs");
-    let script = script.display().to_string();
-    let command = ["env", &modules, "node", &script, link, "shop", "3"];
-    println!("    {}", fixture.cluster.client.exec(&command)?.ok()?);
-    swarm::wait_for_replicas(fixture.node(1), "shop", "3/3", DEFAULT_TIMEOUT)?;
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Action {
+    Docker,
+    Skep,
+    RestartAgent,
+    /// Takes the node's link down, and kills the node. No peer gets a reset.
+    CutAndKill,
+}
+
+fn with_dashboard(fixture: &Fixture, test: impl FnOnce() -> Result<()>) -> Result<()> {
+    let on = ["ui", "on", "--listen", "0.0.0.0:2378", "--allow-changes"];
+    fixture.node(1).skep(&on)?;
+    test()?;
+    fixture.node(1).skep(&["ui", "off"]).map(drop)
+}
+
+fn run(fixture: &Fixture, case: &str) -> Result<()> {
+    tools::require()?;
+    with_dashboard(fixture, || {
+        let mut node = fixture.cluster.client.space().command("node");
+        node.arg(workspace().join("tests/tests/pages/live.mjs"))
+            .arg(target_dir().join("pages"))
+            .arg(case)
+            .env("NODE_PATH", tools::node_modules());
+        let mut browser = node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let served = serve(fixture, &mut browser);
+        let status = browser.wait()?;
+        served?;
+        ensure!(status.success(), "the case {case} failed");
+        Ok(())
+    })
+}
+
+/// Responds to the case's requests. Closes the case's input when it returns, which ends the case.
+fn serve(fixture: &Fixture, browser: &mut Child) -> Result<()> {
+    let mut responses = browser.stdin.take().context("no input")?;
+    for line in BufReader::new(browser.stdout.take().context("no output")?).lines() {
+        let line = line?;
+        let request = serde_json::from_str(&line).with_context(|| format!("not a request: {line}"))?;
+        let response = match perform(fixture, &request) {
+            Ok(output) => json!({"output": output}),
+            Err(error) => json!({"error": format!("{error:#}")}),
+        };
+        writeln!(responses, "{response}")?;
+    }
     Ok(())
+}
+
+fn perform(fixture: &Fixture, request: &Request) -> Result<String> {
+    let node = fixture.node(request.node);
+    let arguments = Vec::from_iter(request.arguments.iter().map(String::as_str));
+    match request.action {
+        Action::Docker => node.docker_ok(&arguments),
+        Action::Skep => node.skep(&arguments),
+        Action::RestartAgent => node.restart_agent().map(|()| String::new()),
+        Action::CutAndKill => node.cut().and_then(|()| node.kill()).map(|()| String::new()),
+    }
 }
 
 /// With a certificate of the gateway, browsers open the page without a warning, and links have its name.

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_tests::suite::{Test, slow};
-use skep_tests::{Node, client, command, swarm, target_dir, until, workspace};
+use skep_tests::{Node, client, cluster, command, swarm, target_dir, until, workspace};
 
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
@@ -144,6 +144,43 @@ fn the_examples_work_unchanged(fixture: &Fixture) -> Result<()> {
     });
     let cleanup = clean_up(fixture).context("clean up");
     result.and(cleanup)
+}
+
+/// Deploys all stack files, and the Compose project in `examples/shop` as the stack `project`. Waits for the
+/// services of the stack files.
+pub fn deploy_all(fixture: &Fixture) -> Result<()> {
+    in_parallel(&fixture.cluster.nodes, create_stand_ins)?;
+    in_parallel(EXAMPLES, |example| deploy(fixture.node(1), example))?;
+    deploy_project(fixture)?;
+    for &(service, replicas) in EXAMPLES.iter().flat_map(|example| example.services) {
+        let replicas = format!("{replicas}/{replicas}");
+        swarm::wait_for_replicas(fixture.node(1), service, &replicas, DEFAULT_TIMEOUT)?;
+    }
+    Ok(())
+}
+
+fn deploy_project(fixture: &Fixture) -> Result<()> {
+    // The stand-in for PostgreSQL would serve instead of running the migration.
+    let changes = fixture.cluster.logs().join("shop.override.yaml");
+    fs::write(&changes, r#"services: {migrate: {entrypoint: ["true"]}}"#)?;
+    let mut skep = Command::new(cluster::agent_binary()?);
+    skep.args([
+        "stack",
+        "deploy",
+        "--resolve-image=never",
+        "-f",
+        "compose.yaml",
+        "-f",
+    ])
+    .arg(changes)
+    .arg("project")
+    .current_dir(workspace().join("examples/shop"))
+    .env_clear()
+    .env("PATH", std::env::var_os("PATH").context("PATH is not set")?)
+    .env("HOME", fixture.cluster.logs())
+    .env("DOCKER_HOST", fixture.node(1).docker_host())
+    .env("DOCKER_CONFIG", target_dir().join("compose"));
+    command::run(&mut skep, 4 * DEFAULT_TIMEOUT)?.ok().map(drop)
 }
 
 fn check_each_file_has_a_case() -> Result<()> {
