@@ -1,8 +1,8 @@
 //! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's
 //! own rules (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`),
 //! required packages (`lint/required_crates.rs`), the links of the book (`lint/links.rs`), formats
-//! (`baseline/formats.rs`), and security advisories (`advisories.rs`). It builds the book (`lint/book.rs`). It
-//! works offline after `setup`.
+//! (`baseline/formats.rs`), security advisories (`advisories.rs`), and JavaScript (`javascript.rs`). It builds
+//! the book (`lint/book.rs`). It works offline after `setup`.
 
 mod book;
 mod cycles;
@@ -17,7 +17,7 @@ use std::process::Command;
 use anyhow::{Result, bail};
 
 use crate::setup::Purpose;
-use crate::{advisories, baseline, files, setup, step};
+use crate::{advisories, baseline, files, javascript, setup, step};
 
 /// Runs every check, even after one has failed, and fails if any did. With `is_quick`, runs only the checks
 /// that compile nothing. rustdoc runs only `with_rustdoc`, because the gate has no time for it.
@@ -26,6 +26,8 @@ pub fn run(is_quick: bool, with_rustdoc: bool) -> Result<()> {
     if !is_quick {
         setup::run_only(Purpose::LINT, false)?;
         results.push(step::timed("book", book::run));
+        results.push(step::timed("eslint", javascript::lint));
+        results.push(step::timed("typescript", javascript::check_types));
         results.push(step::timed("clippy", clippy));
         if with_rustdoc {
             results.push(step::timed("rustdoc", rustdoc));

@@ -12,6 +12,7 @@ mod demo;
 mod environment;
 mod files;
 mod host;
+mod javascript;
 mod lint;
 mod new_host;
 mod package;

@@ -9,6 +9,7 @@ use super::bpf;
 use super::programs::*;
 use super::purpose::Purpose;
 use crate::architecture::Architecture;
+use crate::javascript;
 
 /// A tool or package that must be installed.
 pub struct Prerequisite {
@@ -382,6 +383,15 @@ pub const PREREQUISITES: &[Prerequisite] = &[
         reason: "builds the manual",
         source: Source::Custom("micromamba, or else cargo install", || MDBOOK.install()),
         is_installed: || MDBOOK.is_installed(),
+    },
+    Prerequisite {
+        purpose: Purpose::Lint,
+        name: "Node.js, ESLint and TypeScript",
+        reason: "check JavaScript",
+        source: Source::Custom("npm, a few seconds", || {
+            install_node().and_then(|()| javascript::install())
+        }),
+        is_installed: || has_node() && javascript::is_installed(),
     },
     Prerequisite {
         purpose: Purpose::Machines,

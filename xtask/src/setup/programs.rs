@@ -127,6 +127,9 @@ pub fn has_compose() -> bool {
 
 /// Installs Node.js from conda-forge, unless the machine has a current one. Debian's package is too old.
 pub fn install_node() -> Result<()> {
+    /// The installers of the tests' clients and of the linters run in parallel, and both need Node.js.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _guard = ONE_AT_A_TIME.lock();
     if has_node() {
         return Ok(());
     }
