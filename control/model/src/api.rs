@@ -11,7 +11,6 @@ pub mod certificates;
 pub mod condition;
 pub mod containers;
 pub mod cron;
-pub mod dashboard_events;
 pub mod dns;
 pub mod finding;
 pub mod gateway;
