@@ -320,7 +320,9 @@ impl Node {
             true => self.with_own_clock()?,
             false => Vec::new(),
         };
-        let arguments = [&clock[..], &arguments, &self.options()?].concat();
+        // The agent must not find the registry logins of this machine's user.
+        let logins = ["env", "DOCKER_CONFIG=/etc/docker/client"].map(String::from);
+        let arguments = [&logins[..], &clock, &arguments, &self.options()?].concat();
         self.spawn(space, "agent", &arguments)
     }
 

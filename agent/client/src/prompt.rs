@@ -21,7 +21,7 @@ pub fn confirm(yes: bool, question: &str) -> anyhow::Result<()> {
 }
 
 /// Prints the question if standard input is a terminal, and reads one line.
-fn prompt(question: &str) -> anyhow::Result<String> {
+pub fn prompt(question: &str) -> anyhow::Result<String> {
     if stdin().is_terminal() {
         say_error!("{question}");
     }

@@ -1,6 +1,6 @@
 //! Sends a backup to the agent, which restores a swarm from it.
 
-use skep_model::recovery_requests::{AddressOptions, RestoreRequest};
+use skep_model::recovery_requests::{AddressOptions, Losses, RestoreRequest};
 use skep_orchestrator::backup_file::BackupKey;
 
 use crate::{decode, post_long_running};
@@ -29,10 +29,16 @@ impl From<AddressArgs> for AddressOptions {
 }
 
 /// Makes the agent restore a backup. Returns the new manager's `host:port`.
-pub async fn send(file: Vec<u8>, key: &BackupKey, addresses: AddressOptions) -> anyhow::Result<String> {
+pub async fn send(
+    file: Vec<u8>,
+    key: &BackupKey,
+    addresses: AddressOptions,
+    losses: Option<Losses>,
+) -> anyhow::Result<String> {
     let request = RestoreRequest {
         key: key.text(),
         addresses,
+        losses,
     };
     let body = [serde_json::to_vec(&request)?, vec![b'\n'], file].concat();
     decode(&post_long_running("/skep/restore", body.into()).await?)

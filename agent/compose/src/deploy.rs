@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_client::docker_api::Service;
+use skep_docker::logins::Logins;
 use skep_host::{say, say_error};
 use skep_model::{STACK_LABEL, SecretOrConfigKind, ServiceSpec, UpdateOrder};
 use skep_orchestrator::{labels, local_image};
@@ -19,7 +20,6 @@ use crate::core::translate::translate;
 use crate::core::{kept_volumes, platforms, takeover, unsupported, update_order};
 use crate::image_volumes::MissingImages;
 use crate::io::compose::Compose;
-use crate::io::logins::Logins;
 use crate::io::project_files::Files;
 use crate::io::{images, manager};
 use crate::options::Options;
@@ -275,7 +275,7 @@ async fn plan(
         let mut reasons = reasons.remove(&service.spec.name).unwrap_or_default();
         if labels::flag(&service.spec.labels, local_image::LABEL) != Some(true) {
             let container = &mut service.spec.task.container;
-            container.registry_auth = logins.header(&container.image)?;
+            container.registry_auth = logins.header(&container.image).await?;
             // A service with a registry login is always updated. The login that the swarm has stored may have
             // expired, and the API does not return it for comparison.
             if container.registry_auth.is_some() {

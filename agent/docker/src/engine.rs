@@ -19,6 +19,7 @@ use skep_model::database::Database;
 use tokio::sync::watch;
 
 use crate::core::userns_remap::UsernsRemap;
+use crate::pulled_images::PulledImages;
 
 pub mod backup_support;
 pub mod builtin_images;
@@ -31,6 +32,7 @@ mod exited_containers;
 pub mod gwbridge;
 pub mod image_origin;
 pub mod image_pull;
+pub mod image_removal;
 mod image_volumes;
 mod info;
 pub mod masquerade;
@@ -111,6 +113,12 @@ pub struct Engine {
     data_root: watch::Sender<Option<PathBuf>>,
     /// The databases of the inspected containers, by container id. Finding them can take several calls.
     databases: Arc<Mutex<BTreeMap<String, Vec<Database>>>>,
+    /// As of the last [`Engine::info`].
+    defaults: Arc<Mutex<info::Defaults>>,
+    /// The ledger in which pulls are recorded.
+    pulled: Option<Arc<PulledImages>>,
+    /// Whether a refused pull is repeated with this user's `docker login`.
+    uses_own_login: bool,
 }
 
 impl Engine {
@@ -122,7 +130,33 @@ impl Engine {
             remap: watch::Sender::default(),
             data_root: watch::Sender::default(),
             databases: Arc::default(),
+            defaults: Arc::default(),
+            pulled: None,
+            uses_own_login: false,
         }
+    }
+
+    /// Makes this the client of a node's agent, whose pulls are recorded and may use the node's login.
+    #[must_use]
+    pub fn for_agent(self, state_dir: &Path) -> Engine {
+        Engine {
+            pulled: Some(Arc::new(PulledImages::load(state_dir))),
+            uses_own_login: true,
+            ..self
+        }
+    }
+
+    /// Returns a client whose pulls are not recorded, so that their images always stay.
+    #[must_use]
+    pub fn without_ledger(&self) -> Engine {
+        Engine {
+            pulled: None,
+            ..self.clone()
+        }
+    }
+
+    pub fn pulled_images(&self) -> Option<&PulledImages> {
+        self.pulled.as_deref()
     }
 
     pub fn socket(&self) -> &Path {

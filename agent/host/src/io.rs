@@ -1,6 +1,7 @@
 //! Reads the host's state, and calls systemd. Each external system has one file.
 
 pub mod cgroup;
+pub mod containerd;
 pub mod dockerd;
 pub mod firewall;
 pub mod process_memory;

@@ -95,7 +95,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         hook: options.attach.hook(),
         memory,
         socket: options.socket.clone(),
-        engine: Engine::new(docker_socket.clone()),
+        engine: Engine::new(docker_socket.clone()).for_agent(&options.state_dir),
         data_root: DataRoot::default(),
         reverse_tunnels,
         gateway: GatewayFiles::new(&options.state_dir, &options.run_dir),

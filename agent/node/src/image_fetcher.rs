@@ -17,13 +17,16 @@ use skep_orchestrator::local_image::FETCH_FAILED;
 use skep_volume::{FetchImage, VolumeError};
 use tokio::sync::{Mutex, watch};
 
+use crate::image_cleanup::ImageCleanup;
+
 /// Max number of random nodes to try after the nodes that should have the image. Any node may still have a
 /// copy from an earlier task.
 const MAX_OTHER_SOURCES: usize = 8;
 /// Max number of failed source nodes that an error message lists.
 const MAX_REASONS: usize = 3;
-/// Interval between scans for unneeded images.
+/// Interval between scans for unneeded images, and the shorter one for a full disk.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
+const URGENT_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub struct FetchError {
@@ -122,7 +125,7 @@ impl ImageFetcher {
     }
 
     /// Removes the images that the managers no longer assign to this node. Never returns.
-    pub async fn remove_unneeded(self) {
+    pub async fn remove_unneeded(self, cleanup: ImageCleanup) {
         let unneeded = || async {
             let stored = self.store.list().await?;
             if stored.is_empty() {
@@ -140,7 +143,7 @@ impl ImageFetcher {
                 tracing::info!(reference, error = error.message, "an unneeded image stays");
             }
         };
-        clean_up(unneeded, remove).await;
+        clean_up(unneeded, remove, || cleanup.is_needed()).await;
     }
 }
 
@@ -154,14 +157,23 @@ impl FetchImage for ImageFetcher {
 
 /// Removes an image once `unneeded` has returned it in two consecutive scans. One scan is not enough, because
 /// a manager copies an image to the node before it stores the service that needs the image.
-async fn clean_up<U, R>(unneeded: impl Fn() -> U, remove: impl Fn(String) -> R)
-where
+async fn clean_up<U, R, F>(
+    unneeded: impl Fn() -> U,
+    remove: impl Fn(String) -> R,
+    is_disk_full: impl Fn() -> F,
+) where
+    F: Future<Output = bool>,
     U: Future<Output = anyhow::Result<BTreeSet<String>>>,
     R: Future<Output = ()>,
 {
     let mut previous = BTreeSet::new();
     loop {
-        tokio::time::sleep(CLEANUP_INTERVAL).await;
+        for _ in 0..CLEANUP_INTERVAL.as_secs() / URGENT_INTERVAL.as_secs() {
+            tokio::time::sleep(URGENT_INTERVAL).await;
+            if is_disk_full().await {
+                break;
+            }
+        }
         let current = unneeded().await.unwrap_or_else(|error| {
             tracing::warn!(error = format!("{error:#}"), "search for unneeded images");
             BTreeSet::new()
@@ -195,7 +207,7 @@ mod tests {
             removed.borrow_mut().push(reference);
             ready(())
         };
-        let cleaning = clean_up(unneeded, remove);
+        let cleaning = clean_up(unneeded, remove, || ready(false));
         tokio::time::timeout(CLEANUP_INTERVAL * 10, cleaning)
             .await
             .unwrap_err();

@@ -9,6 +9,7 @@
 //! | [`session`] | receives assignments from the leader, and reports the status of the node and its tasks |
 //! | [`reconciler`] | creates, starts, stops and removes containers until they match the assignments |
 //! | [`image_fetcher`] | fetches images that are in no registry from other nodes |
+//! | [`spare_images`], [`image_cleanup`] | pull images for a failover; remove old ones from a full disk |
 //! | [`state`] | the channels between those tasks |
 //! | [`socket_relay`] | serves `/var/run/docker.sock`, also while the agent is down |
 //! | [`docker_start`], [`docker_stop`] | the hooks of `docker.service`; a stop of Docker ends the containers |
@@ -35,6 +36,7 @@ mod core;
 pub mod daemon;
 pub mod docker_start;
 pub mod docker_stop;
+mod image_cleanup;
 mod image_fetcher;
 mod io;
 mod member;
@@ -43,5 +45,6 @@ mod reverse_tunnel;
 mod service_logs;
 mod session;
 pub mod socket_relay;
+mod spare_images;
 pub mod state;
 mod state_dir_health;

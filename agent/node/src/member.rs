@@ -14,12 +14,13 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use crate::core::self_report::Component;
+use crate::image_cleanup::ImageCleanup;
 use crate::image_fetcher::ImageFetcher;
 use crate::io::{local_networks, nat};
 use crate::reverse_tunnel::TunnelOpener;
 use crate::service_logs::LogStreamer;
 use crate::state::{AgentContext, MemberChannels};
-use crate::{reconciler, session};
+use crate::{reconciler, session, spare_images};
 
 mod anycast;
 mod attachment_state;
@@ -221,7 +222,16 @@ impl Member {
         for controller in skep_volume::controllers(&volume_context(context, &channels)) {
             self.spawn(controller);
         }
-        self.spawn(image_fetcher(context, &channels).remove_unneeded());
+        let cleanup = ImageCleanup {
+            engine: engine.clone(),
+            client: channels.client.clone(),
+            desired: channels.desired.subscribe(),
+        };
+        self.spawn(image_fetcher(context, &channels).remove_unneeded(cleanup.clone()));
+        if engine.pulled_images().is_some() {
+            self.spawn(spare_images::run(cleanup.clone(), channels.reporter()));
+            self.spawn(cleanup.run());
+        }
         self.spawn(manager_discovery::run(manager_discovery::Channels::new(
             &channels,
         )));

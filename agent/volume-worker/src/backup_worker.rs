@@ -68,6 +68,22 @@ fn perform(
     let storage = open_storage()?;
     let repository = match &work {
         Work::Exists => return Ok(json!(Repository::exists(&*storage)?)),
+        Work::ListFiles { dir } => {
+            return Ok(storage.list(dir)?.into_iter().map(|(name, _)| name).collect());
+        }
+        Work::ReadFile { name } => return Ok(json!(storage.read(name, None)?.map(hex::encode))),
+        Work::WriteFile {
+            name,
+            content,
+            outdated,
+        } => {
+            let content = hex::decode(content).map_err(|error| Error::Backup(error.to_string()))?;
+            storage.write(name, content)?;
+            if !outdated.is_empty() && storage.may_remove()? {
+                outdated.iter().try_for_each(|name| storage.remove(name))?;
+            }
+            return Ok(Value::Null);
+        }
         Work::CheckKey => match Repository::with_key(storage, &config.master_key, activity) {
             Err(Error::WrongSecret(_)) => return Ok(json!(false)),
             opened => opened?,
@@ -98,7 +114,9 @@ fn perform(
         Work::Prune { swarm, now, keep } if repository.may_remove()? => {
             json!(repository.prune(&swarm, now, &keep)?)
         }
-        Work::Prune { .. } => Value::Null,
+        Work::Prune { .. } | Work::ListFiles { .. } | Work::ReadFile { .. } | Work::WriteFile { .. } => {
+            Value::Null
+        }
     })
 }
 

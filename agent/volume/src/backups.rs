@@ -5,6 +5,7 @@
 //! - `save.rs`, `restore.rs` and `trial_restore.rs` implement backups, restores and restore tests.
 //!   `job_context.rs` holds their shared context.
 //! - `other_swarms.rs` finds the volumes of a lost swarm.
+//! - `swarm_state.rs` backs up the swarm's own state.
 //! - All work on the repository runs in a separate process (`worker_client.rs`), and so does
 //!   the freeze (`freezer.rs`).
 //!
@@ -15,6 +16,7 @@ pub mod other_swarms;
 mod restore;
 mod save;
 pub(crate) mod scratch;
+pub mod swarm_state;
 mod trial_restore;
 pub(crate) mod worker_client;
 
@@ -52,10 +54,13 @@ const MAX_REPORT_CHARS: usize = 1500;
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
     let leading = run_while_leader(context.manager.clone(), start_due);
+    let upload = |manager| swarm_state::upload_changes(manager, context.node_id.clone());
+    let uploading = run_while_leader(context.manager.clone(), upload);
     let store = Store::new(&context);
     let start = |assignment| run_job(Job::new(&context, assignment));
     tokio::join!(
         leading,
+        uploading,
         reconcile(context.desired.clone(), start, |assignments| sweep(
             &store,
             assignments

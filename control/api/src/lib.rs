@@ -13,6 +13,7 @@
 //! - An image without a registry reaches a second node and the service's nodes before the service changes.
 //!   Nodes verify it by digest (`control/api/src/local_images.rs`).
 
+mod cleanup;
 mod containers;
 mod context;
 mod core;

@@ -18,8 +18,8 @@ use crate::proxy::{ApiRequest, is_grpc, proxy_grpc, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
 use crate::response::{ApiResult, ok, require_manager};
 use crate::{
-    Api, containers, cron, dashboard_stream, dashboard_switch, deny_list, direct_paths, dns_zones, events,
-    explain, flow_history, flows, gateway, ingress, join_tokens, local_images, logs, metrics_switch,
+    Api, cleanup, containers, cron, dashboard_stream, dashboard_switch, deny_list, direct_paths, dns_zones,
+    events, explain, flow_history, flows, gateway, ingress, join_tokens, local_images, logs, metrics_switch,
     networks, nodes, object_import, policy, port_forward, resource_usage, secret_contents, secrets_configs,
     services, silences, stack_preflight, swarm, swarm_backup, system, tasks, upgrade, volumes,
 };
@@ -77,6 +77,10 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         }
         ("GET", ["skep", "swarm", "encrypt"]) => swarm::encryption(api).await,
         ("POST", ["skep", "swarm", "encrypt"]) => swarm::encrypt(api, call.request.into_body()).await,
+        ("GET", ["skep", "swarm", "cleanup", name @ ("images" | "logs")]) => cleanup::show(api, name).await,
+        ("POST", ["skep", "swarm", "cleanup", name @ ("images" | "logs")]) => {
+            cleanup::set(api, name, call.request.into_body()).await
+        }
         ("GET", ["skep", "swarm", "direct"]) => direct_paths::show_all(api, &query, false).await,
         ("POST", ["skep", "swarm", "direct"]) => direct_paths::set(api, call.request.into_body()).await,
         ("POST", ["skep", "swarm", "direct", "test"]) => direct_paths::show_all(api, &query, true).await,

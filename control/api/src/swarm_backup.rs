@@ -11,6 +11,7 @@ use skep_model::id::object_id;
 use skep_model::{Change, CreateSecretOrConfig, SecretOrConfigKind, SecretOrConfigSpec};
 use skep_orchestrator::backup_file::{Backup, BackupKey, KEY_SECRET};
 use skep_orchestrator::state::ClusterState;
+use skep_orchestrator::swarm_backup::Status;
 
 use crate::Api;
 use crate::daemon::{ApiError, page_not_found};
@@ -28,6 +29,7 @@ pub async fn handle(api: &Api, path: &[&str], body: Incoming) -> ApiResult {
         ["backup"] => backup(api, None).await,
         ["backup", "client-key"] => backup(api, Some(read_client_key(body).await?)).await,
         ["backup", "key"] => key(api, body).await,
+        ["backup", "confirm-key"] => confirm_key(api, read_client_key(body).await?).await,
         ["restore"] => restore(api, body).await,
         ["reconnect"] => ok(&api.daemon.reconnect(read_skep_json(body).await?).await?),
         _ => Err(page_not_found()),
@@ -72,6 +74,24 @@ async fn key(api: &Api, body: Incoming) -> ApiResult {
     };
     manager.propose(Change::CreateSecretOrConfig(change)).await?;
     ok(&KeyResponse { key, is_new: true })
+}
+
+/// Records that the user has the key. Responds with whether the swarm has a repository to upload to.
+async fn confirm_key(api: &Api, entered: BackupKey) -> ApiResult {
+    let (manager, state) = api.fresh_state().await?;
+    if stored_key(&state)?.ok_or_else(no_key)?.text() != entered.text() {
+        return Err(bad_request(
+            "this is not the swarm's backup key: `skep backup --show-key` prints it",
+        ));
+    }
+    if Status::read(&state).is_none() {
+        let status = Status {
+            confirmed_at: manager.now(),
+            ..Status::default()
+        };
+        manager.propose(status.store(&state).ok_or_else(no_key)?).await?;
+    }
+    ok(&state.backup_repository.is_some())
 }
 
 /// Reads a backup key from the request body. `skep migrate undo` supplies its own key, so that taking a

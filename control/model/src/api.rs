@@ -8,6 +8,7 @@ pub mod agent_report;
 pub mod alerts;
 pub mod backup;
 pub mod certificates;
+pub mod cleanup;
 pub mod condition;
 pub mod containers;
 pub mod cron;

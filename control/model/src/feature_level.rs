@@ -8,6 +8,8 @@ pub const DATABASES: u32 = 2;
 pub const EXTERNAL_VOLUMES: u32 = 3;
 /// The level from which tasks with data outlive their node's agent.
 pub const KEPT_TASKS: u32 = 4;
+/// The level from which nodes keep spare copies of images, and a new swarm rotates its tasks' logs.
+pub const UNATTENDED: u32 = KEPT_TASKS;
 /// The newest level that this version supports. A new swarm starts at this level.
 pub const LATEST: u32 = KEPT_TASKS;
 /// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden

@@ -1,6 +1,11 @@
 //! The requests of `skep restore` and `skep swarm reconnect`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
+
+use crate::volume_record::BackupRef;
+use crate::{NodeId, VolumeId};
 
 /// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`. A field is empty if its option is
 /// not given.
@@ -18,6 +23,21 @@ pub struct AddressOptions {
 pub struct RestoreRequest {
     pub key: String,
     pub addresses: AddressOptions,
+    /// Set if the backup comes from a repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses: Option<Losses>,
+}
+
+/// What a restored swarm gives up, and the backups that replace it. Must never be logged.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Losses {
+    /// The nodes that are lost for good, with their disks.
+    pub nodes: BTreeSet<NodeId>,
+    /// The newest backup of each volume in the repository.
+    pub backups: BTreeMap<VolumeId, BackupRef>,
+    /// An encoded [`crate::RepositoryAssignment`], if the stored one no longer reaches the repository.
+    pub repository: Option<Vec<u8>>,
 }
 
 /// The body of `POST /skep/reconnect`.

@@ -35,7 +35,8 @@ use crate::volume::{backups, moves, replication};
 use crate::volume_data::local_volumes::{self, is_live};
 use crate::volume_data::records;
 use crate::{
-    authorization, floating_ip, gateway, metrics_settings, secret_config, trusted_roots, update_settings,
+    authorization, cleanup, floating_ip, gateway, metrics_settings, secret_config, spare_images,
+    trusted_roots, update_settings,
 };
 
 /// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped
@@ -62,6 +63,7 @@ pub fn is_withdrawn(task: &Task) -> bool {
 ///   witnesses.
 /// - A node gets the identities of its volumes, and its backup and restore jobs. It gets the repository's
 ///   secrets only for these jobs.
+/// - A node that holds a spare copy of an image gets the login for it.
 ///
 /// The result is empty if the node does not exist.
 pub fn assign(state: &ClusterState, node_id: &NodeId, released: &BTreeSet<TaskId>) -> Assignments {
@@ -116,6 +118,7 @@ pub fn assign(state: &ClusterState, node_id: &NodeId, released: &BTreeSet<TaskId
         dependencies(state, node_id),
         volume_assignments(state, node_id),
     ]);
+    assignments.extend(spare_images::assignments(state).remove(node_id));
     assignments
 }
 
@@ -221,6 +224,8 @@ fn swarm_assignment(state: &ClusterState, cluster: &Cluster) -> SwarmAssignment 
         allow_public: encryption::allows_public(state),
         silences: cluster.silences.clone(),
         direct_paths: direct_paths::is_on(state),
+        rotates_logs: cleanup::rotates_logs(state),
+        cleans_images: cleanup::cleans_images(state),
         ..SwarmAssignment::default()
     }
 }

@@ -21,6 +21,8 @@ use crate::state::ClusterState;
 pub const KEY_SECRET: &str = "skep-backup-key";
 /// Every backup begins with these bytes, whatever its format.
 pub const MAGIC: &[u8] = b"skep backup ";
+/// The name of a backup in a directory, with the time in UTC. The names sort by age.
+pub const FILE_NAME_FORMAT: &str = "skep-%Y%m%d-%H%M%S.backup";
 const HEADER: &[u8] = b"skep backup 2\n";
 const KEY_PREFIX: &str = "SKEPKEY-1-";
 
@@ -81,6 +83,13 @@ impl BackupKey {
 
     pub fn text(&self) -> String {
         format!("{KEY_PREFIX}{}", STANDARD_NO_PAD.encode(self.0.as_slice()))
+    }
+
+    /// The directory of this key's backups in a repository. Its name does not reveal the key.
+    pub fn directory(&self) -> String {
+        let hash = digest(&SHA256, format!("directory {}", self.text()).as_bytes());
+        let name = u64::from_be_bytes(std::array::from_fn(|index| hash.as_ref()[index]));
+        format!("swarm/{name:016x}")
     }
 
     fn cipher(&self) -> Cipher {

@@ -6,10 +6,13 @@
 
 use std::sync::Arc;
 
+use prost::Message;
+use skep_model::recovery_requests::Losses;
 use skep_model::*;
 
 use crate::backup_file::{Backup, BackupError};
-use crate::state::ClusterState;
+use crate::snapshot::SnapshotError;
+use crate::state::{By, ClusterState};
 use crate::trusted_roots;
 
 /// The number of indexes that the restored Raft log skips. Nodes and clients may have seen indexes that were
@@ -94,4 +97,98 @@ pub fn take_over(
     node.has_refused_key = false;
     node.clock_ahead_s = 0;
     Ok(state)
+}
+
+/// Removes the lost nodes from a restored state, and points their volumes to the newest backups. `manager` is
+/// the node that this host replaces. If it is lost, it keeps its id and gives up its tasks and volumes.
+///
+/// A node stays if a surviving node has a standby copy of its volumes, because that is newer than a backup.
+pub fn give_up(
+    state: &mut ClusterState,
+    manager: &NodeId,
+    losses: &Losses,
+    now: Timestamp,
+) -> Result<(), BackupError> {
+    if let (Some(config), Some(repository)) = (&losses.repository, &mut state.backup_repository) {
+        let config = RepositoryAssignment::decode(config.as_slice()).map_err(SnapshotError::from)?;
+        Arc::make_mut(repository).config = config;
+    }
+    let replications = state.volume_replications.values();
+    let lost = replications.filter(|replication| losses.nodes.contains(&replication.to));
+    for id in Vec::from_iter(lost.map(|replication| replication.id.clone())) {
+        state.volume_replications.remove(&id);
+    }
+    let volumes = state.volumes.values();
+    let lost = volumes.filter(|record| losses.nodes.contains(&record.node_id));
+    for id in Vec::from_iter(lost.map(|record| record.id.clone())) {
+        if let Some(mut record) = state.volumes.edit(&id) {
+            if let Some(backup) = backup_to_restore(&record, losses).cloned() {
+                record.generation = record.generation.max(backup.generation);
+                record.is_established |= backup.generation == record.generation;
+                record.backup = Some(backup);
+            }
+            // Without any backup, the tasks wait for the user's choice, and do not start empty.
+            record.has_unrecorded_backups = record.backup.is_none();
+        }
+    }
+    for id in &losses.nodes {
+        match id == manager {
+            true => reset_manager(state, id, now),
+            false => {
+                remove_node(state, id, now);
+                state.volume_scans.remove(id);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the volume's newest backup, unless a user has replaced that data since.
+pub fn backup_to_restore<'a>(record: &'a VolumeRecord, losses: &'a Losses) -> Option<&'a BackupRef> {
+    let newest = losses.backups.get(&record.id);
+    let recorded = record.backup.as_ref();
+    let oldest_valid = recorded.map_or(record.generation, |backup| backup.generation);
+    newest
+        .filter(|backup| backup.generation >= oldest_valid)
+        .or(recorded)
+}
+
+/// Applies `docker node rm --force`. Returns whether that has removed the node.
+fn remove_node(state: &mut ClusterState, id: &NodeId, now: Timestamp) -> bool {
+    let command = Command {
+        now,
+        change: Some(Change::RemoveNode(RemoveNode {
+            id: id.clone(),
+            force: true,
+        })),
+        request_id: None,
+    };
+    state.apply(state.index + 1, &command);
+    !state.nodes.contains_key(id)
+}
+
+/// Removes the manager's node, and adds it again without tasks and volumes.
+fn reset_manager(state: &mut ClusterState, id: &NodeId, now: Timestamp) {
+    let Some(node) = state.nodes.get(id).cloned() else {
+        return;
+    };
+    let scan = state.volume_scans.get(id).copied();
+    let as_worker = Node {
+        raft_id: 0,
+        ..Node::clone(&node)
+    };
+    state.nodes.insert(id.clone(), Arc::new(as_worker));
+    if remove_node(state, id, now) {
+        Arc::make_mut(&mut state.removed_nodes).retain(|removed| removed != id);
+        state.volume_scans.extend(scan.map(|index| (id.clone(), index)));
+        let volumes = state.volumes.by(By::Node, id).map(|record| record.id.clone());
+        for volume in Vec::from_iter(volumes) {
+            if let Some(mut record) = state.volumes.edit(&volume) {
+                record.node_id.clear();
+                // If this is the same host after all, it may report the data, and then keeps it.
+                record.lost_at = None;
+            }
+        }
+    }
+    state.nodes.insert(id.clone(), node);
 }

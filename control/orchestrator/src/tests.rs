@@ -37,6 +37,8 @@ mod revisions;
 mod scalability;
 mod script;
 mod service_groups;
+mod spare_images;
+mod swarm_backups;
 mod unmatched_peers;
 mod update_spread;
 mod updates;

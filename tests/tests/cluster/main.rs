@@ -17,6 +17,7 @@ mod doctor;
 mod everyday_use;
 mod faults;
 mod hidden_values;
+mod lost_hosts;
 mod migrate_port_forwarding;
 mod migrate_rescue;
 mod migrate_running_tasks;
@@ -26,6 +27,7 @@ mod partial_faults;
 mod rate_limit;
 mod recovery;
 mod replaced_programs;
+mod unattended;
 mod user_errors;
 mod volumes;
 
@@ -86,6 +88,7 @@ fn main() -> ExitCode {
                 cached_images::TESTS,
                 doctor::ON_OWN_NODE,
                 hidden_values::TESTS,
+                lost_hosts::TESTS,
                 node_lifecycle::TESTS,
                 migrate_rescue::TESTS,
                 migrate_running_tasks::TESTS,
@@ -94,6 +97,7 @@ fn main() -> ExitCode {
                 partial_faults::TESTS,
                 rate_limit::TESTS,
                 replaced_programs::TESTS,
+                unattended::TESTS,
                 volumes::disk_full::TESTS,
             ]
             .concat(),

@@ -5,7 +5,7 @@
 //! An ordinary run has a few faults. `SKEP_MOVE_FAULTS=all` runs each victim at each step. Other values select the cases
 //! whose names contain one of the comma-separated words, such as `source-agent,at-sending`.
 
-mod backups;
+pub mod backups;
 pub mod bind_mounts;
 pub mod dead_plugin;
 pub mod disk_full;

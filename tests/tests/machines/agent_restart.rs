@@ -99,11 +99,11 @@ fn lookups(machines: &Machines) -> Result<()> {
         "systemctl show --property NFileDescriptorStore skep | grep =0",
     )?;
 
-    // The control shows that the clients notice a closed socket.
+    // The control shows that a closed socket fails lookups. Go's client does not show that.
     machine.sh(&format!(
         "{WITHOUT_STORE}; {RESTART}; rm store.conf; systemctl daemon-reload"
     ))?;
-    for (name, _) in CLIENTS {
+    for name in ["glibc", "musl"] {
         wait_for(machine, &format!("docker logs {name} 2>&1 | grep 'bad address'"))?;
     }
     machine.sh("docker rm --force glibc musl go").map(drop)

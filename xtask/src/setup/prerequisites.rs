@@ -379,6 +379,13 @@ pub const PREREQUISITES: &[Prerequisite] = &[
     },
     Prerequisite {
         purpose: Purpose::Tests,
+        name: "the Distribution registry",
+        reason: "tests pulls with a login that expires",
+        source: Source::Unpacked(&["docker-registry"]),
+        is_installed: || in_path("docker-registry"),
+    },
+    Prerequisite {
+        purpose: Purpose::Tests,
         name: "systemd-resolved",
         reason: "tests that tasks reach it on their host",
         source: Source::Custom("mmdebstrap, a few seconds", systemd_resolved::install),

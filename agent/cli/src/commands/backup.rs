@@ -12,20 +12,20 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
+use skep_client::prompt::prompt_hidden;
 use skep_common::disk::sync_parent_dir;
-use skep_common::if_found;
+use skep_common::{if_found, text_file};
 use skep_host::say;
-use skep_model::api::backup::{KeyRequest, KeyResponse};
-use skep_orchestrator::backup_file::{Backup, BackupKey, MAGIC};
+use skep_model::api::backup::{KeyRequest, KeyResponse, OwnKeyRequest};
+use skep_orchestrator::backup_file::{Backup, BackupKey, FILE_NAME_FORMAT, MAGIC};
 use skep_orchestrator::state::node_name;
 
-/// The file name of a backup in a directory, with the time in UTC. The names sort by age.
-const FILE_NAME_FORMAT: &str = "skep-%Y%m%d-%H%M%S.backup";
+pub const NO_VOLUMES: &str = "The data of volumes is not included.";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
     /// The file to write, such as swarm.backup. With --keep: the directory for the backups
-    #[arg(required_unless_present = "show_key")]
+    #[arg(required_unless_present_any = ["show_key", "confirm_key"])]
     file: Option<PathBuf>,
     /// Write a new file into the directory, and keep only the newest COUNT backups there
     #[arg(long, value_name = "COUNT")]
@@ -33,6 +33,43 @@ pub struct Options {
     /// Write no backup, but print the key that opens the backups of this swarm
     #[arg(long, conflicts_with_all = ["file", "keep"])]
     show_key: bool,
+    /// Confirm that you keep the key outside of the swarm, by entering it. The swarm then saves itself to the
+    /// backup repository, daily and after changes
+    #[arg(long, conflicts_with_all = ["file", "keep", "show_key"])]
+    confirm_key: bool,
+    /// Read the key to confirm from this file, instead of from standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "keep", "show_key"])]
+    key_file: Option<PathBuf>,
+}
+
+async fn confirm_key(file: Option<&Path>) -> anyhow::Result<()> {
+    let request = OwnKeyRequest {
+        key: read_key(file)?.text(),
+    };
+    match skep_client::post("/skep/backup/confirm-key", &request).await? {
+        true => say!(
+            "The key is right. The swarm saves itself to the backup repository, daily and after changes."
+        ),
+        false => say!(
+            "The key is right. The swarm saves itself once it has a repository: skep volume backup on LOCATION"
+        ),
+    }
+    Ok(())
+}
+
+/// Reads the backup key from `path`, or else from standard input. The key is not a command-line option,
+/// because other users can read a command line.
+pub fn read_key(path: Option<&Path>) -> anyhow::Result<BackupKey> {
+    if let Some(path) = path {
+        let text = text_file::read(path).with_context(|| format!("read {}", path.display()))?;
+        return BackupKey::parse(&text).with_context(|| path.display().to_string());
+    }
+    let line = prompt_hidden("Enter the backup key (SKEPKEY-1-...):")?;
+    ensure!(
+        !line.is_empty(),
+        "the backup key is needed: enter it, or use --key-file"
+    );
+    Ok(BackupKey::parse(&line)?)
 }
 
 /// Refuses a bare word such as `ls` as the file name, because the user probably meant a subcommand.
@@ -49,6 +86,9 @@ fn check_file_name(file: &Path) -> anyhow::Result<()> {
 /// This node is not a manager, the swarm has no leader, or the file cannot be written. Older backups are then
 /// left untouched.
 pub async fn run(options: Options) -> anyhow::Result<()> {
+    if options.confirm_key {
+        return confirm_key(options.key_file.as_deref()).await;
+    }
     if let (Some(file), None) = (&options.file, options.keep) {
         check_file_name(file)?;
     }
@@ -74,7 +114,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         None => destination.clone(),
     };
     write(&path, &bytes).with_context(|| format!("write {}", path.display()))?;
-    say!("Saved to {}: {}", path.display(), summary(&backup));
+    say!("Saved to {}: {}. {NO_VOLUMES}", path.display(), summary(&backup));
     match options.keep {
         Some(count) => prune(&destination, &path, count),
         None => Ok(()),
@@ -95,7 +135,7 @@ pub fn summary(backup: &Backup) -> String {
     let time = Timestamp::from_nanosecond(backup.created_at.into()).unwrap_or_default();
     let source_node = state.nodes.get(&backup.node_id);
     format!(
-        "{}, as of {} on {}. The data of volumes is not included.",
+        "{}, as of {} on {}",
         counts.join(", "),
         time.strftime("%Y-%m-%d %H:%M UTC"),
         source_node.map_or(backup.node_id.as_str(), |node| node_name(node)),
@@ -190,6 +230,14 @@ mod tests {
         left.sort();
         kept.sort();
         assert_eq!(left, kept);
+    }
+
+    #[test]
+    fn the_key_is_read_as_people_save_it() {
+        let key = format!("SKEPKEY-1-{}", "A".repeat(43));
+        for file in skep_saved_files::saved_files(&format!("{key}\n"), None).unwrap() {
+            assert_eq!(read_key(Some(&file)).unwrap().text(), key, "{file:?}");
+        }
     }
 
     #[test]

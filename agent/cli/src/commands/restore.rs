@@ -1,52 +1,99 @@
-//! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup's key, and prints the
+//! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup, and prints the
 //! next steps. The agent does the work in `agent/node/src/daemon/swarm_restore.rs` and
 //! `agent/node/src/daemon/swarm_reconnect.rs`.
 
-use std::path::{Path, PathBuf};
+mod losses;
 
-use anyhow::{Context, ensure};
-use skep_client::prompt::prompt_hidden;
+use std::path::PathBuf;
+
+use anyhow::Context;
 use skep_client::restore::{AddressArgs, send};
 use skep_client::{decode, post_long_running};
-use skep_common::text_file;
-use skep_host::say;
+use skep_host::{say, say_error};
 use skep_model::feature_level;
-use skep_model::recovery_requests::ReconnectRequest;
-use skep_orchestrator::backup_file::{self, Backup, BackupKey};
+use skep_model::recovery_requests::{Losses, ReconnectRequest};
+use skep_orchestrator::backup_file::{self, Backup};
 use skep_orchestrator::state::node_name;
+use skep_volume::backups::swarm_state;
 
-use super::backup::summary;
+use super::backup::{NO_VOLUMES, read_key, summary};
+use super::volume::backups::since;
+use super::volume::repository::{self, ServerOptions};
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// A file that `skep backup` wrote
-    file: PathBuf,
+    /// A file that `skep backup` wrote, or the backup repository: s3://BUCKET/PREFIX or a directory. The S3 key
+    /// is read from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or prompted for
+    location: PathBuf,
     /// Read the backup key from this file, instead of from standard input
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Change nothing: only check that the file is intact and that the key opens it. Needs no agent
+    /// Change nothing: only check that the backup is intact and that the key opens it. Needs no agent
     #[arg(long)]
     check: bool,
+    /// With a repository: the nodes that are lost for good, separated by commas, or all, or none [default: a
+    /// prompt]
+    #[arg(long, value_name = "NODES")]
+    lost: Option<String>,
+    #[command(flatten)]
+    server: ServerOptions,
     #[command(flatten)]
     addresses: AddressArgs,
 }
 
 /// # Errors
-/// Fails if the file or the key is invalid, or if the agent rejects the request. Nothing is restored in that
+/// Fails if the backup or the key is invalid, or if the agent rejects the request. Nothing is restored in that
 /// case.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let name = options.file.display().to_string();
-    let file = std::fs::read(&options.file).with_context(|| format!("read {name}"))?;
+    let name = options.location.display().to_string();
+    if name.starts_with("s3://") {
+        return from_repository(&name, options).await;
+    }
+    if options.location.is_dir() {
+        let location = std::path::absolute(&options.location)?;
+        return from_repository(&location.display().to_string(), options).await;
+    }
+    let file = std::fs::read(&options.location).with_context(|| format!("read {name}"))?;
     backup_file::check(&file).with_context(|| name.clone())?;
+    anyhow::ensure!(
+        options.lost.is_none(),
+        "--lost needs a repository, and {name} is a file"
+    );
     let key = read_key(options.key_file.as_deref())?;
     let backup = Backup::open(&file, &key, feature_level::LATEST).with_context(|| name.clone())?;
     if options.check {
-        say!("{name} is intact, and the key decrypts it: {}", summary(&backup));
+        say!(
+            "{name} is intact, and the key decrypts it: {}. {NO_VOLUMES}",
+            summary(&backup)
+        );
         return Ok(());
     }
-    let address = send(file, &key, options.addresses.into()).await?;
-    say!("Restored {}", summary(&backup));
-    say!("{}", next_steps(&backup, &address));
+    let address = send(file, &key, options.addresses.into(), None).await?;
+    say!("Restored {}. {NO_VOLUMES}", summary(&backup));
+    say!("{}", next_steps(&backup, &address, &Losses::default()));
+    Ok(())
+}
+
+async fn from_repository(location: &str, options: Options) -> anyhow::Result<()> {
+    let config = repository::config(location, &options.server)?;
+    let key = read_key(options.key_file.as_deref())?;
+    say_error!("reading {}", config.location);
+    let skip = |reason: &str| say_error!("warning: skipping {reason}");
+    let (backup, file) = swarm_state::download(&config.clone().with_key(String::new()), &key, skip).await?;
+    say!(
+        "The swarm's newest backup is {} old: {}.",
+        since(backup.created_at),
+        summary(&backup)
+    );
+    let mut losses = losses::find_backups(&backup.state, config).await?;
+    say!("{}", losses::describe(&backup, &losses));
+    if options.check {
+        return Ok(());
+    }
+    losses.nodes = losses::ask(&backup.state, options.lost)?;
+    let address = send(file, &key, options.addresses.into(), Some(losses.clone())).await?;
+    say!("Restored the swarm. The volumes of lost nodes are restored before their tasks start.");
+    say!("{}", next_steps(&backup, &address, &losses));
     Ok(())
 }
 
@@ -65,27 +112,13 @@ pub async fn reconnect(manager: String, addresses: AddressArgs) -> anyhow::Resul
     Ok(())
 }
 
-/// Reads the backup key from `path`, or else from standard input. The key is not a command-line option,
-/// because other users can read a command line.
-fn read_key(path: Option<&Path>) -> anyhow::Result<BackupKey> {
-    if let Some(path) = path {
-        let text = text_file::read(path).with_context(|| format!("read {}", path.display()))?;
-        return BackupKey::parse(&text).with_context(|| path.display().to_string());
-    }
-    let line = prompt_hidden("Enter the backup key (SKEPKEY-1-...):")?;
-    ensure!(
-        !line.is_empty(),
-        "the backup key is needed: enter it, or use --key-file"
-    );
-    Ok(BackupKey::parse(&line)?)
-}
-
-fn next_steps(backup: &Backup, address: &str) -> String {
+fn next_steps(backup: &Backup, address: &str, losses: &Losses) -> String {
     let mut lines = vec![format!(
         "This host is the only manager now, at {address}. `skep status` shows how the services come up."
     )];
     let others = backup.state.nodes.values();
-    let others = others.filter(|node| node.id != backup.node_id && !node.has_left);
+    let others =
+        others.filter(|node| node.id != backup.node_id && !node.has_left && !losses.nodes.contains(&node.id));
     let names: Vec<&str> = others.map(|node| node_name(node)).collect();
     if !names.is_empty() {
         lines.push(format!(
@@ -104,17 +137,4 @@ fn next_steps(backup: &Backup, address: &str) -> String {
         );
     }
     lines.join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_key_is_read_as_people_save_it() {
-        let key = format!("SKEPKEY-1-{}", "A".repeat(43));
-        for file in skep_saved_files::saved_files(&format!("{key}\n"), None).unwrap() {
-            assert_eq!(read_key(Some(&file)).unwrap().text(), key, "{file:?}");
-        }
-    }
 }

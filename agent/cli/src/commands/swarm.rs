@@ -1,4 +1,4 @@
-//! `skep swarm encrypt-all` sets whether all overlay networks are encrypted. `skep net rekey` replaces the
+//! `skep swarm` turns the swarm's switches on and off, such as `encrypt-all`. `skep net rekey` replaces the
 //! WireGuard keys, and waits a limited time until every node uses them. The commands for join tokens are in
 //! `join_token.rs`.
 
@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Subcommand;
-use skep_client::output::Output;
+use skep_client::output::{Format, Output};
 use skep_host::{say, say_error};
+use skep_model::api::cleanup::Switch;
 use skep_model::api::net::{Encryption, RekeyResponse, SetEncryption, Tunnel};
 
 use super::join_token::{self, TokenCommand};
@@ -24,6 +25,16 @@ pub enum SwarmCommand {
     EncryptAll {
         #[command(subcommand)]
         command: EncryptCommand,
+    },
+    /// Remove old images that Skep has pulled, when a node's disk is 85 % full
+    ImageCleanup {
+        #[command(subcommand)]
+        command: SwitchCommand,
+    },
+    /// Limit the log of each new task to three files of 100 MB, unless it has a limit
+    LogRotation {
+        #[command(subcommand)]
+        command: SwitchCommand,
     },
     /// Set a manager's new address on this node, after addresses have changed or a backup was restored
     Reconnect {
@@ -53,14 +64,40 @@ pub enum EncryptCommand {
     Status(Output),
 }
 
+#[derive(Debug, Subcommand)]
+pub enum SwitchCommand {
+    /// Turn it on for all nodes
+    On,
+    /// Turn it off for all nodes
+    Off,
+    /// Show whether it is on
+    Status(Output),
+}
+
 /// # Errors
 /// Fails if the agent is unreachable or rejects the request.
 pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
     match command {
         SwarmCommand::EncryptAll { command } => encrypt(command).await,
+        SwarmCommand::ImageCleanup { command } => switch("images", "image cleanup", command).await,
+        SwarmCommand::LogRotation { command } => switch("logs", "log rotation", command).await,
         SwarmCommand::Reconnect { manager, addresses } => restore::reconnect(manager, addresses).await,
         SwarmCommand::Token { command } => join_token::run(command).await,
     }
+}
+
+async fn switch(name: &str, title: &str, command: SwitchCommand) -> anyhow::Result<()> {
+    let endpoint = format!("/skep/swarm/cleanup/{name}");
+    let (format, switch): (Format, Switch) = match command {
+        SwitchCommand::Status(output) => (output.format, skep_client::get(&endpoint).await?),
+        _ => {
+            let on = matches!(command, SwitchCommand::On);
+            (Format::Table, skep_client::post(&endpoint, &Switch { on }).await?)
+        }
+    };
+    format.print(json::Switch { on: switch.on }, || {
+        format!("{title} is {}", if switch.on { "on" } else { "off" })
+    })
 }
 
 async fn encrypt(command: EncryptCommand) -> anyhow::Result<()> {

@@ -1,13 +1,13 @@
 //! `skep volume`: lists, inspects, moves, copies, saves, restores and removes volumes on all nodes.
 //! `docker volume` covers only one node.
 
-mod backups;
+pub mod backups;
 mod choose_data;
 mod jobs;
 mod move_format;
 mod moves;
 mod replication;
-mod repository;
+pub mod repository;
 mod unpack;
 
 use std::path::PathBuf;

@@ -49,12 +49,6 @@ pub fn normalize(image: &str) -> String {
     }
 }
 
-/// Returns the host name of the image's registry, or `None` for Docker Hub.
-pub fn registry(image: &str) -> Option<&str> {
-    let (host, _) = image.split_once('/')?;
-    (host.contains(['.', ':']) || host == "localhost").then_some(host)
-}
-
 /// Returns whether the Compose file names the same image as the existing service. If so, copies that
 /// service's digest and platforms into `spec`.
 pub fn keep(spec: &mut ServiceSpec, existing: &ServiceSpec) -> bool {

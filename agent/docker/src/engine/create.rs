@@ -12,6 +12,8 @@ use skep_model::{
 use skep_template::TemplateValues;
 use skep_template::spec::expand_spec;
 
+use crate::core::log_rotation;
+
 mod context;
 mod devices;
 mod mounts;
@@ -235,7 +237,9 @@ fn host_config(
         .swap
         .map(|swap| if swap < 0 { -1 } else { limits.memory + swap });
     let log_driver = task.spec.log_driver.as_ref().or(task.default_log_driver.as_ref());
-    let log_config = log_driver.map(|driver| HostConfigLogConfig {
+    let limited =
+        (context.log_defaults.as_ref()).and_then(|engine| log_rotation::with_limit(log_driver, engine));
+    let log_config = limited.as_ref().or(log_driver).map(|driver| HostConfigLogConfig {
         typ: Some(driver.name.clone()),
         config: Some(driver.options.clone().into_iter().collect()),
     });

@@ -1,6 +1,7 @@
 //! Tells whether an image on this node came from the registry that its name refers to.
 
 use bollard::models::ImageInspect;
+use skep_model::image_name::repository;
 
 /// containerd's image store gives this annotation to the images from `docker load`.
 const LOADED_ANNOTATION: &str = "io.containerd.image.name";
@@ -32,17 +33,6 @@ pub(super) fn origin(name: &str, image: &ImageInspect) -> Origin {
         true => Origin::Registry,
         false => Origin::Node,
     }
-}
-
-/// Removes the tag, the digest, and the prefixes that Docker Hub implies.
-fn repository(name: &str) -> &str {
-    let name = name.split('@').next().unwrap_or(name);
-    let name = match name.rsplit_once(':') {
-        Some((repository, tag)) if !tag.contains('/') => repository,
-        _ => name,
-    };
-    let prefixes = ["index.docker.io/", "docker.io/", "library/"].into_iter();
-    prefixes.fold(name, |name, prefix| name.strip_prefix(prefix).unwrap_or(name))
 }
 
 #[cfg(test)]

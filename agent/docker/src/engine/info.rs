@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use bollard::models::{GenericResourcesInner, LocalNodeState, PluginsInfo};
 use bollard::query_parameters::{ListServicesOptions, ListVolumesOptionsBuilder};
+use skep_host::core::dockerd::StartSettings;
+use skep_host::error_format::chain;
+use skep_host::io::dockerd;
 use skep_model::{GenericResource, NodeDescription, Platform};
 
 use super::{DRIVER, Engine, EngineError, PLUGIN_TIMEOUT, with_timeout};
@@ -29,7 +32,33 @@ pub struct EngineInfo {
     pub description: NodeDescription,
 }
 
+/// The parts of `/info` that say where images and logs go.
+#[derive(Debug, Default)]
+pub(super) struct Defaults {
+    log_driver: String,
+    /// Whether images are in the store of the host's containerd, which is outside of the data root.
+    uses_host_containerd: bool,
+}
+
 impl Engine {
+    /// The directories whose disks hold images, as of the last [`Engine::info`]. Reads containerd's settings.
+    pub fn image_directories(&self) -> Vec<PathBuf> {
+        let uses_containerd = self.defaults.lock().uses_host_containerd;
+        let containerd = uses_containerd.then(skep_host::io::containerd::root);
+        self.data_root().into_iter().chain(containerd).collect()
+    }
+
+    /// Reads the Engine's log settings. Returns `None` if they are unknown, as when a new driver in `daemon.json`
+    /// is not yet in force.
+    pub fn log_defaults(&self) -> Option<StartSettings> {
+        let settings = dockerd::Process::find()?.start_settings();
+        let settings =
+            settings.inspect_err(|error| tracing::warn!(error = %chain(error), "logs do not rotate"));
+        settings
+            .ok()?
+            .filter(|settings| settings.log_driver == self.defaults.lock().log_driver)
+    }
+
     pub async fn info(&self) -> Result<EngineInfo, EngineError> {
         let docker = self.client("query", "the Docker Engine")?;
         let info = self.read("query", "the Docker Engine", docker.info()).await?;
@@ -43,6 +72,14 @@ impl Engine {
         let security = info.security_options.unwrap_or_default();
         self.remap
             .send_replace(UsernsRemap::from_engine_info(&security, &data_root));
+        let mut status = info.driver_status.iter().flatten().flatten();
+        let address = info.containerd.and_then(|containerd| containerd.address);
+        *self.defaults.lock() = Defaults {
+            log_driver: info.logging_driver.unwrap_or_default(),
+            // A containerd that dockerd has started has its socket below dockerd's own directory.
+            uses_host_containerd: status.any(|text| text.starts_with("io.containerd.snapshotter"))
+                && address.is_none_or(|address| address.ends_with("/run/containerd/containerd.sock")),
+        };
         let labels = info.labels.unwrap_or_default();
         let plugins = plugins(info.plugins.unwrap_or_default());
         let description = NodeDescription {

@@ -14,8 +14,8 @@ use skep_manager::{NodeStatus, Reachability};
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
 use skep_model::{
-    Address, DatabaseMount, Dsr, FullDisk, NodeDescription, NodeFinding, Outage, ProviderReport, TunnelKey,
-    Unenforced,
+    Address, DatabaseMount, Dsr, FullDisk, NodeDescription, NodeFinding, Outage, ProviderReport, SpareImages,
+    TunnelKey, Unenforced,
 };
 
 use super::engine_outage::REPLACE_AFTER;
@@ -187,6 +187,8 @@ pub struct SelfReport {
     pub paused_tasks: Vec<String>,
     /// See [`NodeDescription::databases`].
     pub databases: BTreeSet<DatabaseMount>,
+    /// See [`NodeDescription::spare_images`].
+    pub spare_images: Option<SpareImages>,
     /// See [`NodeDescription::unreachable_services`].
     pub unreachable_services: BTreeMap<String, u32>,
     /// See [`NodeDescription::address_conflicts`].
@@ -331,6 +333,7 @@ impl SelfReport {
                 unenforced: self.current_unenforced(),
                 paused_tasks: self.paused_tasks.clone(),
                 databases: self.reported_databases(),
+                spare_images: self.spare_images.clone(),
                 unreachable_services: self.unreachable_services.clone(),
                 address_conflicts: self.address_conflicts.clone(),
                 agent_version: skep_common::version::get().to_string(),

@@ -57,7 +57,9 @@ pub async fn summarize(daemon: &Daemon, mut own: Vec<Finding>) -> Summary {
     let node_id = channels.node_id.as_str();
     let node_name = hostname(&channels).unwrap_or_else(|| node_id.to_string());
     let disk = fullest_disk(&disks(&daemon.context.host_context()).await);
-    own.extend(disk.map(|disk| disk_finding(&node_name, &disk)));
+    let rotates_logs =
+        (channels.desired.borrow().assignments.swarm.as_ref()).is_none_or(|swarm| swarm.rotates_logs);
+    own.extend(disk.map(|disk| disk_finding(&node_name, &disk, rotates_logs)));
     // Ignore a manager that has stopped, was removed or waits for its disk, because its state is stale.
     let is_removed = node_problems::removal(&channels).is_some();
     let manager = (channels.manager()).filter(|manager| !is_removed && manager.halted().borrow().is_none());

@@ -41,7 +41,8 @@ impl Daemon {
         let slot = self.prepare_for_new_swarm(slot).await?;
         let state_dir = &self.context.state_dir;
         let clock = self.context.clock.clone();
-        let restored = skep_manager::restore(state_dir, backup, listen, &host, clock).await;
+        let restored =
+            skep_manager::restore(state_dir, backup, request.losses.as_ref(), listen, &host, clock).await;
         let (running, unlock_key) = restored.map_err(|failure| match failure {
             RunError::AlreadyMember => already_member_error(),
             RunError::ManagerStillRunning { .. } => error(409, chain(&failure)),

@@ -218,6 +218,7 @@ fn without_secrets(assignments: Assignments) -> Assignments {
         secrets_and_configs: BTreeMap::new(),
         certificates: BTreeMap::new(),
         repositories: BTreeMap::new(),
+        spare_images: BTreeMap::new(),
         ..assignments
     }
 }

@@ -29,6 +29,18 @@ pub enum Work {
         now: i64,
         keep: Vec<String>,
     },
+    /// Returns the names of the files in a directory beside the repository. This and the following operations
+    /// need no master key.
+    ListFiles { dir: String },
+    /// Returns a file in hexadecimal, or `None` if it is missing.
+    ReadFile { name: String },
+    /// Writes a file, and then removes others if the storage credentials allow that.
+    WriteFile {
+        name: String,
+        /// In hexadecimal.
+        content: String,
+        outdated: Vec<String>,
+    },
 }
 
 /// The request for a backup worker, sent as the only line of its input. The worker exits when its input ends.

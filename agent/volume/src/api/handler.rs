@@ -299,16 +299,7 @@ fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryAs
         .as_ref()
         .map(|old| old.config.master_key.clone())
         .unwrap_or_default();
-    RepositoryAssignment {
-        location: config.location,
-        endpoint: config.endpoint,
-        region: config.region,
-        key_id: config.key_id,
-        secret_key: config.secret_key,
-        session_token: config.session_token,
-        roots: config.roots,
-        master_key,
-    }
+    config.with_key(master_key)
 }
 
 async fn probe(state: &ClusterState, config: &RepositoryConfig) -> anyhow::Result<ProbeResult> {

@@ -7,8 +7,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use skep_model::json::by_name;
 use skep_model::{
-    ClusterId, MoveId, Nanos, NodeId, OpenEnum, RecoveryPoint, Timestamp, VolumeId, VolumeJobId,
-    VolumeJobKind, VolumeJobStatus,
+    ClusterId, MoveId, Nanos, NodeId, OpenEnum, RecoveryPoint, RepositoryAssignment, Timestamp, VolumeId,
+    VolumeJobId, VolumeJobKind, VolumeJobStatus,
 };
 use skep_storage::backups::Backup;
 
@@ -210,6 +210,21 @@ pub struct RepositoryConfig {
     pub secret_key: String,
     pub session_token: String,
     pub roots: String,
+}
+
+impl RepositoryConfig {
+    pub fn with_key(self, master_key: String) -> RepositoryAssignment {
+        RepositoryAssignment {
+            location: self.location,
+            endpoint: self.endpoint,
+            region: self.region,
+            key_id: self.key_id,
+            secret_key: self.secret_key,
+            session_token: self.session_token,
+            roots: self.roots,
+            master_key,
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

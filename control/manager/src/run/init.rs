@@ -143,6 +143,7 @@ fn first_command(
         subnet_size: or(params.subnet_size, 24),
         data_path_port: or(params.data_path_port, 4789),
         level: params.newest_level,
+        rotates_logs_by_default: params.newest_level >= skep_model::feature_level::UNATTENDED,
         ..with_keys(authority)
     };
     let data_path_address = if params.data_path_address.is_empty() {

@@ -9,8 +9,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use futures_util::future::join_all;
+use skep_model::recovery_requests::Losses;
 use skep_orchestrator::backup_file::Backup;
-use skep_orchestrator::restored_state::{Host, take_over};
+use skep_orchestrator::restored_state::{Host, give_up, take_over};
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::{authorization, trusted_roots};
 
@@ -36,6 +37,7 @@ const DEFAULT_MANAGER_PORT: u16 = 2377;
 pub async fn restore(
     state_dir: &Path,
     backup: Backup,
+    losses: Option<&Losses>,
     listen: SocketAddr,
     host: &Host,
     clock: Clock,
@@ -46,7 +48,7 @@ pub async fn restore(
     if let Some(address) = find_running_manager(&backup.state, &clock).await {
         return Err(RunError::ManagerStillRunning { address });
     }
-    let (state, identity) = new_state(backup, host, &clock)?;
+    let (state, identity) = new_state(backup, losses, host, &clock)?;
     let unlock_key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
     let lock = UnlockKey::from_state(unlock_key).map_err(RunError::UnlockKey)?;
     let info = MemberInfo::for_sole_manager(identity.raft_id, listen, &host.manager_address);
@@ -79,12 +81,20 @@ async fn find_running_manager(state: &ClusterState, clock: &Clock) -> Option<Str
     join_all(checks).await.into_iter().flatten().next()
 }
 
-fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState, Identity), RunError> {
+fn new_state(
+    backup: Backup,
+    losses: Option<&Losses>,
+    host: &Host,
+    clock: &Clock,
+) -> Result<(ClusterState, Identity), RunError> {
     let (key_pem, csr_pem) = generate_csr()?;
     let request = SigningRequest::from_pem(&csr_pem)?;
     let node_id = backup.node_id.clone();
     let commit_proof_key = rand::random::<[u8; 32]>().to_vec();
-    let state = take_over(backup, host, request.key_digest(), commit_proof_key, clock.now())?;
+    let mut state = take_over(backup, host, request.key_digest(), commit_proof_key, clock.now())?;
+    if let Some(losses) = losses {
+        give_up(&mut state, &node_id, losses, clock.now())?;
+    }
     let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(&node_id)) else {
         return Err(RunError::Certificate);
     };

@@ -239,6 +239,15 @@ impl Control for ServerState {
         Ok(Response::new(ListImagesResponse { references }))
     }
 
+    async fn list_needed_images(&self, request: Request<ImageList>) -> Result<Response<ImageList>, Status> {
+        let node_id = caller(&request)?.node_id;
+        // Catch up with the leader first, because the node may remove the images that the response does not list.
+        self.proposer.barrier().await.map_err(to_status)?;
+        let state = self.group.state().borrow().clone();
+        let names = skep_orchestrator::cleanup::needed_images(&state, &node_id, &request.get_ref().names);
+        Ok(Response::new(ImageList { names }))
+    }
+
     async fn filter_service_volumes(
         &self,
         request: Request<VolumeNameList>,

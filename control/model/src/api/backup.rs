@@ -17,7 +17,8 @@ pub struct KeyResponse {
     pub is_new: bool,
 }
 
-/// The body of `POST /skep/backup/client-key`, which encrypts the backup with the client's key.
+/// The body of `POST /skep/backup/client-key`, which encrypts the backup with the client's key, and of
+/// `POST /skep/backup/confirm-key`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OwnKeyRequest {

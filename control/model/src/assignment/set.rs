@@ -20,6 +20,7 @@ use crate::deny_list::{DenyShard, TrustedProxyAssignment};
 use crate::open_enum::{OpenEnum, enum_accessors};
 use crate::policy::RestrictedPortsAssignment;
 use crate::secret_config::{SecretOrConfigAssignment, secret_or_config_key};
+use crate::spare_image::SpareImageAssignment;
 use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
 use crate::volume_move::MoveAssignment;
 use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
@@ -214,6 +215,8 @@ items! {
     volumes: String => VolumeAssignment = "36", |volume| volume.expected.name.clone();
     /// The pending request for a volume scan (at most one).
     volume_scans: String => VolumeScanAssignment = "37", |scan| scan.index.to_string();
+    /// The images of which this node should have a spare copy. It never writes them to disk.
+    spare_images: String => SpareImageAssignment = "38", |spare| spare.image.clone();
 }
 
 /// The changes that turn one set into another.

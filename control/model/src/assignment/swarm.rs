@@ -70,6 +70,12 @@ pub struct SwarmAssignment {
     /// Whether packets go without VXLAN between the nodes of one segment, where that works.
     #[prost(bool, tag = "19")]
     pub direct_paths: bool,
+    /// Whether a task's log rotates if it would have no limit.
+    #[prost(bool, tag = "20")]
+    pub rotates_logs: bool,
+    /// Whether a node with a full disk removes the images that Skep has pulled.
+    #[prost(bool, tag = "21")]
+    pub cleans_images: bool,
 }
 
 /// How every node serves metrics for Prometheus (`skep metrics on`).

@@ -90,6 +90,9 @@ pub struct Cluster {
     /// The spec of the gateway's service while the gateway is off. `skep gateway on` starts from it.
     #[prost(message, optional, boxed, tag = "24")]
     pub saved_gateway: Option<Box<ServiceSpec>>,
+    /// Whether logs rotate unless a label says otherwise. Only `docker swarm init` sets this.
+    #[prost(bool, tag = "25")]
+    pub rotates_logs_by_default: bool,
 }
 
 /// When a swarm was restored (`--force-new-cluster`), and how old the data was.

@@ -263,6 +263,9 @@ pub struct NodeDescription {
     /// The running databases of tasks that write to a directory of the host. Empty below feature level 2.
     #[prost(message, repeated, tag = "75")]
     pub databases: Vec<DatabaseMount>,
+    /// Absent below feature level 4, and until the node is assigned a spare copy.
+    #[prost(message, optional, tag = "76")]
+    pub spare_images: Option<crate::spare_image::SpareImages>,
 }
 
 enum_accessors!(NodeDescription { dsr / set_dsr: Dsr });

@@ -89,6 +89,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         ..Default::default()
     };
     directory_pins::check_level(state, &mut node);
+    crate::spare_images::check_level(state, &mut node);
     node_claims::check(state, at, None, &mut node, c.node.description.as_ref());
     state.nodes.insert(node.id.clone(), Arc::new(node));
     node_claims::settle(state, at, &c.node.id, former.as_deref());
@@ -252,6 +253,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
         node.max_level = max_level;
     }
     directory_pins::check_level(state, &mut node);
+    crate::spare_images::check_level(state, &mut node);
     node_claims::check(state, at, Some(&*record), &mut node, c.description.as_ref());
     let had_session = node.had_session;
     // Only a node's own session reports a state other than `Down`.

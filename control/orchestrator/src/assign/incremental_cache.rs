@@ -17,7 +17,7 @@ use super::peers::{Peer, Peers};
 use crate::shared_map::{Key, SharedMap};
 use crate::state::*;
 use crate::volume_data::local_volumes::is_live;
-use crate::{assign, gateway};
+use crate::{assign, gateway, spare_images};
 
 #[derive(Default)]
 pub struct Catalog {
@@ -41,6 +41,7 @@ pub struct Catalog {
     common: Arc<Assignments>,
     /// The assignments for nodes that run the gateway. Empty while no node runs it.
     gateway: Arc<Assignments>,
+    spare_images: BTreeMap<NodeId, Arc<Assignments>>,
     networks: Records<NetworkAssignments, NetworkId>,
     hosts: SharedMap<NodeId, NodeEntry>,
 }
@@ -115,6 +116,8 @@ impl Catalog {
         let old = std::mem::replace(&mut self.state, state.clone());
         self.update(&old, state, &StaleSet::between(&old, state));
         self.initial_peers.get_or_insert_with(|| self.peers.clone());
+        let spares = spare_images::assignments(state).into_iter();
+        self.spare_images = spares.map(|(id, spares)| (id, Arc::new(spares))).collect();
         let has_gateway = self.hosts.values().any(|host| host.runs_gateway);
         let gateway = if has_gateway {
             gateway::assignments(state)
@@ -152,6 +155,7 @@ impl Catalog {
         let host = self.hosts.get(node_id);
         host.is_some_and(|host| view.revision >= self.mod_revision.max(host.mod_revision))
             && view.volumes == self.volumes(node_id)
+            && view.spare_images.as_ref() == self.spare_images.get(node_id)
     }
 
     /// The node's assignments, equal to the result of [`assign::assign`].
@@ -175,6 +179,7 @@ impl Catalog {
             common: self.common.clone(),
             gateway: host.runs_gateway.then(|| self.gateway.clone()),
             volumes: self.volumes(node_id),
+            spare_images: self.spare_images.get(node_id).cloned(),
         }
     }
 

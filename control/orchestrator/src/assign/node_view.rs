@@ -54,6 +54,7 @@ pub struct View {
     pub(super) common: Arc<Assignments>,
     pub(super) gateway: Option<Arc<Assignments>>,
     pub(super) volumes: Option<Arc<Assignments>>,
+    pub(super) spare_images: Option<Arc<Assignments>>,
 }
 
 impl View {
@@ -111,6 +112,11 @@ impl View {
         add_changes(&mut changes, Some(&self.common), Some(&new.common));
         add_changes(&mut changes, self.gateway.as_ref(), new.gateway.as_ref());
         add_changes(&mut changes, self.volumes.as_ref(), new.volumes.as_ref());
+        add_changes(
+            &mut changes,
+            self.spare_images.as_ref(),
+            new.spare_images.as_ref(),
+        );
         changes
     }
 

@@ -1,7 +1,7 @@
-//! The conditions of volume backups and of their repository. The evidence is the last backup.
+//! The conditions of the backups of volumes and of the swarm, and of their repository. The evidence is the last backup.
 
 use skep_model::api::advice::Advice;
-use skep_model::api::condition::Condition;
+use skep_model::api::condition::{Condition, Reporting};
 use skep_model::api::finding::{Finding, FindingId};
 use skep_model::shell::{inline, quote};
 use skep_model::{BackupRepository, Node, SECOND, ServiceSpec, Timestamp, VolumeRecord};
@@ -9,6 +9,7 @@ use skep_model::{BackupRepository, Node, SECOND, ServiceSpec, Timestamp, VolumeR
 use super::evidence::Evidence;
 use crate::duration_format::format_age;
 use crate::state::{ClusterState, node_name};
+use crate::swarm_backup::{self, Status};
 use crate::swarm_summary::members;
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};
 use crate::volume::backups::schedule;
@@ -32,7 +33,42 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     }
     let problems = [password_is_unconfirmed(repository), prune_failed(repository)];
     all.push(Condition::working("swarm").with_findings(problems.into_iter().flatten()));
+    all.push(of_swarm_state(state, repository, now));
     all
+}
+
+/// An unconfirmed key sends no alert, because nothing has broken.
+fn of_swarm_state(state: &ClusterState, repository: &BackupRepository, now: Timestamp) -> Condition {
+    const OBJECT: &str = "swarm-state";
+    let Some(status) = Status::read(state) else {
+        let text = "the swarm's services and secrets are not in the backup repository, because its backup key is not confirmed";
+        let advice = Advice::from(
+            "print the key with 'skep backup --show-key', store it outside the swarm, and enter it with 'skep backup --confirm-key'",
+        );
+        let finding = Finding::warning(FindingId::SwarmBackupKey, text, advice);
+        return Condition::failing(OBJECT, finding).reported(Reporting::WithoutAlert);
+    };
+    let start = status.confirmed_at.max(repository.since);
+    let saved_at = Some(status.saved_at).filter(|at| *at >= start);
+    let due_at = saved_at.map_or(start, |at| at.saturating_add(swarm_backup::INTERVAL));
+    let what = match (status.error.as_str(), saved_at) {
+        ("", _) if due_at.saturating_add(schedule::GRACE_PERIOD) < now => "is late".to_string(),
+        ("", Some(_)) => return Condition::working(OBJECT),
+        ("", None) => return Condition::starting(OBJECT),
+        (error, _) => format!("failed: {error}"),
+    };
+    let newest = saved_at.map_or("There is no backup yet".to_string(), |at| {
+        format!(
+            "The newest backup is {} old",
+            format_age(now / SECOND - at / SECOND)
+        )
+    });
+    let advice = Advice::new(
+        "fix the cause; the leader retries every minute. See where the backups go",
+        "skep volume backup status",
+    );
+    let text = format!("the backup of the swarm {what}. {newest}");
+    Condition::failing(OBJECT, Finding::warning(FindingId::SwarmBackup, text, advice))
 }
 
 /// Reports a service whose label asks for backups.

@@ -7,7 +7,9 @@ use skep_model::*;
 
 use super::evidence::Evidence;
 use super::node_findings;
-use super::services::{has_paused_task, job_has_no_node, job_is_stuck, job_waits_for_data, node_advice};
+use super::services::{
+    has_paused_task, job_has_no_node, job_is_stuck, job_waits_for_data, login_is_refused, node_advice,
+};
 use super::slots::{advice, log_advice, slots};
 use crate::cron::{settings, swarm_labels};
 use crate::duration_format::format_age;
@@ -23,7 +25,10 @@ pub fn conditions(state: &ClusterState, evidence: &Evidence) -> Vec<Condition> {
     let scheduled = state.services.values().filter_map(|service| {
         let status = service.cron.as_ref()?;
         let service_tasks = ServiceTasks::from_state(state, service);
-        Some(condition(state, &service_tasks, status, evidence.time()))
+        Some(
+            condition(state, &service_tasks, status, evidence.time())
+                .with_findings(login_is_refused(state, service)),
+        )
     });
     scheduled.collect()
 }

@@ -10,6 +10,7 @@ use skep_model::*;
 
 use super::evidence::Evidence;
 use super::{claims, node_findings};
+use crate::cleanup;
 use crate::constraint::allows_node;
 use crate::state::{By, ClusterState, node_name};
 use crate::swarm_summary::{self, members, quorum};
@@ -135,7 +136,7 @@ pub fn disks(state: &ClusterState, _: &Evidence) -> Vec<Condition> {
         };
         let description = node.description.as_ref().filter(|_| !is_down(node));
         let full = description.and_then(|description| description.full_disk.as_ref());
-        condition.with_findings(full.map(|disk| disk_finding(name, disk)))
+        condition.with_findings(full.map(|disk| disk_finding(name, disk, cleanup::rotates_logs(state))))
     };
     in_service(state).map(of_node).collect()
 }
@@ -154,12 +155,18 @@ pub fn fullest_disk(disks: &BTreeMap<String, DiskUsageStats>) -> Option<FullDisk
 }
 
 /// `name` is the name of the disk's node.
-pub fn disk_finding(name: &str, disk: &FullDisk) -> Finding {
+pub fn disk_finding(name: &str, disk: &FullDisk, rotates_logs: bool) -> Finding {
     let [left, size] = [disk.available, disk.size].map(|bytes| bytes as f64 / f64::from(1 << 30));
     let dir = &disk.dir;
     let text =
         format!("the disk of {dir} on node {name} is nearly full: {left:.1} of {size:.0} GiB are left");
-    let explanation = format!("enlarge the disk, or free up space. On {name}, see what Docker uses");
+    let logs = match rotates_logs {
+        true => "",
+        false => {
+            " Unless the hosts rotate Docker's logs, limit those of new tasks with 'skep swarm log-rotation on'."
+        }
+    };
+    let explanation = format!("enlarge the disk, or free up space.{logs} On {name}, see what Docker uses");
     Finding::warning(
         FindingId::DiskFull,
         text,

@@ -12,6 +12,7 @@ use super::slots::{START_PERIOD, Slot, advice, cause, exit_advice, has_open_move
 use crate::constraint::{NO_NODE, allows_node};
 use crate::crash_loop::{MIN_UPTIME, is_intended_exit, stays_complete};
 use crate::public_errors::public_error;
+use crate::spare_images;
 use crate::state::{ClusterState, SlotKey, has_ended, node_name, serves, should_run, slot_key_of};
 use crate::swarm_summary::{ServiceTasks, members};
 use crate::task_diff::is_up_to_date;
@@ -52,8 +53,25 @@ pub fn condition(state: &ClusterState, service_tasks: &ServiceTasks, now: Timest
         ..condition
             .with_findings(has_paused_task(state, service_tasks))
             .with_findings(update_failed(state, service_tasks, &slots))
+            .with_findings(login_is_refused(state, service_tasks.service))
             .with_findings(node_findings::of_service(state, service_tasks.service))
     }
+}
+
+pub fn login_is_refused(state: &ClusterState, service: &Service) -> Option<Finding> {
+    let node = node_name(spare_images::refused_on(state, service)?);
+    let name = &service.spec.name;
+    let text =
+        format!("service {name} could start on no other node: the registry refuses its login on {node}");
+    let send = format!(
+        "docker service update --with-registry-auth {}",
+        shell::quote(name)
+    );
+    let advice = Advice::from(format!(
+        "renew the login with docker login, and send it with {}. No task restarts",
+        shell::inline(&send)
+    ));
+    Some(Finding::warning(FindingId::RegistryLogin, text, advice))
 }
 
 /// Each stage of a loop has an id of its own, so that its silence does not hide a worse one.

@@ -14,6 +14,7 @@ use super::node_info::{NodeInfo, reserved, reserved_generic};
 use crate::constraint::{self, Constraint};
 use crate::host_ports::host_ports;
 use crate::network::connectivity;
+use crate::spare_images::Copies;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
 use crate::volume_data::directory_pins::PinnedDirectory;
@@ -123,6 +124,7 @@ pub struct TaskFilters<'a> {
     unpinned_on: Option<&'a NodeId>,
     data: DataPlacement<'a>,
     pub preference: DataPreference<'a>,
+    copies: Copies<'a>,
     state: &'a ClusterState,
     /// Whether the task must avoid nodes that the overlay network cannot reach. Computed lazily when the
     /// first such node is checked, because the result depends on all nodes.
@@ -146,6 +148,7 @@ impl<'a> TaskFilters<'a> {
             unpinned_on: unpinned.map(|(_, node)| &node.id),
             data,
             preference: DataPreference::for_task(state, task),
+            copies: Copies::for_task(state, task),
             service_id: &task.service_id,
             generic: reserved_generic(&task.spec),
             packed: service.is_some_and(|s| placement_labels::is_packed(&s.spec)),
@@ -215,17 +218,19 @@ impl<'a> TaskFilters<'a> {
             .or(exclusion.map(|exclusion| exclusion.reason.as_str()))
     }
 
+    /// After a failed pull, a node that has the image is better than an even spread.
     pub fn penalty(&self, node: &Node) -> usize {
         let penalty = self.penalties.and_then(|p| p.get(&node.id));
         penalty.copied().unwrap_or(0)
+            + usize::from(self.copies.has_failed_pull && self.copies.lacks(&node.id))
     }
 
-    /// Whether the task belongs to an update, and the node may have to fetch the task's local image first.
-    /// Such nodes are less preferred: with `stop-first`, a failed transfer would leave the slot without a
-    /// task.
+    /// Whether the node may fail to get the image: its login may have expired, or an update must fetch a local
+    /// image. With `stop-first`, a failed transfer would leave the slot without a task.
     pub fn lacks_image(&self, node: &Node) -> bool {
         let image = self.task.spec.container.local_image.as_ref();
         self.task.update != 0 && image.is_some_and(|image| !image.nodes.contains(&node.id))
+            || self.copies.lacks(&node.id)
     }
 
     /// Measures what the node lacks to run the task's whole group. Returns the sum of the missing fractions of

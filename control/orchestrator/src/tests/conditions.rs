@@ -17,6 +17,7 @@ use skep_model::api::condition::Condition;
 use skep_model::*;
 
 use super::script::run_line;
+use super::swarm_backups::record_swarm_backup;
 use super::volume_backups::{report, tick, with_database};
 use super::volume_records::{saved, scan};
 use super::volume_replication;
@@ -107,6 +108,7 @@ impl Swarm {
         let mut jobs = self.world.state.volume_jobs.values();
         let id = jobs.find(|job| job.is_active()).unwrap().id.clone();
         report(&mut self.world, &id, phase);
+        record_swarm_backup(&mut self.world, "");
     }
 }
 

@@ -79,6 +79,9 @@ pub fn in_directory(fixture: &Fixture) -> Result<()> {
             "not confirmed that the backup password",
             Repair::By(&confirm),
         )?;
+        let key = fixture.shared("key");
+        fs::write(&key, skep(primary, "backup --show-key")?)?;
+        skep(primary, &format!("backup --confirm-key --key-file {key}"))?;
         wait_for_text("frozen for", || skep(other, "volume job ls"))?;
         let listed = skep(other, "volume ls")?;
         ensure!(listed.matches(" ago").count() == DATABASES.len(), "{listed}");

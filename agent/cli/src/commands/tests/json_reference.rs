@@ -85,6 +85,8 @@ const COMMANDS: &[(&str, Subschema)] = &[
     ("skep stats", of::<Vec<types::Usage>>),
     ("skep status", of::<types::Status>),
     ("skep swarm encrypt-all status", of::<types::Encryption>),
+    ("skep swarm image-cleanup status", of::<types::Switch>),
+    ("skep swarm log-rotation status", of::<types::Switch>),
     ("skep swarm token ls", of::<Vec<types::JoinToken>>),
     ("skep ui status", of::<types::Dashboard>),
     ("skep upgrade status", of::<types::Upgrade>),

@@ -30,19 +30,8 @@ pub struct RepositoryOptions {
     /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or prompted for. Without a location,
     /// the current repository stays
     location: Option<String>,
-    /// The S3 server, such as https://s3.example.com [default: Amazon S3]
-    #[expect(rustdoc::bare_urls, reason = "the comment is the help text")]
-    #[arg(long, value_name = "URL", requires = "location")]
-    endpoint: Option<String>,
-    /// The bucket's region
-    #[arg(long, default_value = "us-east-1")]
-    region: String,
-    /// Use the IAM role of each node's EC2 instance, and no S3 key
-    #[arg(long, requires = "location")]
-    instance_role: bool,
-    /// A file with the root certificates for the S3 server, instead of each node's own
-    #[arg(long, value_name = "FILE", requires = "endpoint")]
-    ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    server: ServerOptions,
     /// A file with the repository's password [default: a random password for a new repository, and a prompt
     /// for an existing one]
     #[arg(long, value_name = "FILE", requires = "location")]
@@ -58,6 +47,24 @@ pub struct RepositoryOptions {
     /// repository has such backups
     #[arg(long, value_name = "SWARM")]
     recover: Option<String>,
+}
+
+// How to reach a bucket. The command must have an argument `location`. A doc comment would replace its help.
+#[derive(Debug, clap::Args)]
+pub struct ServerOptions {
+    /// The S3 server, such as https://s3.example.com [default: Amazon S3]
+    #[expect(rustdoc::bare_urls, reason = "the comment is the help text")]
+    #[arg(long, value_name = "URL", requires = "location")]
+    endpoint: Option<String>,
+    /// The bucket's region
+    #[arg(long, default_value = "us-east-1")]
+    region: String,
+    /// Use the IAM role of each node's EC2 instance, and no S3 key
+    #[arg(long, requires = "location")]
+    instance_role: bool,
+    /// A file with the root certificates for the S3 server, instead of each node's own
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    ca_file: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -97,7 +104,7 @@ pub async fn on(options: RepositoryOptions) -> anyhow::Result<()> {
     ensure!(before.is_some() || options.location.is_some(), NO_REPOSITORY);
     let may_leave = may_leave(before.as_ref());
     if let Some(location) = &options.location {
-        let config = config(location, &options)?;
+        let config = config(location, &options.server)?;
         say_error!("connecting to {}", config.location);
         let found = request(Probe(config.clone())).await?;
         ensure!(
@@ -167,7 +174,8 @@ fn format_repository(repository: Option<RepositoryInfo>) -> String {
     text
 }
 
-fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<RepositoryConfig> {
+/// Describes the repository at `location`. May prompt for the S3 key.
+pub fn config(location: &str, options: &ServerOptions) -> anyhow::Result<RepositoryConfig> {
     let location = location.trim_end_matches('/').to_string();
     if !location.starts_with("s3://") {
         ensure!(

@@ -1,6 +1,7 @@
 //! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to
 //! create it.
 
+use skep_host::core::dockerd::StartSettings;
 use skep_model::docker_socket::Sockets;
 use skep_model::{InvalidValue, NetworkAttachment, NodeId};
 use skep_template::spec::ExpandError;
@@ -16,6 +17,8 @@ pub struct NodeContext {
     /// The Engine's API version (1.x).
     pub api_minor: usize,
     pub sockets: Sockets,
+    /// The Engine's log settings, if logs rotate.
+    pub log_defaults: Option<StartSettings>,
     /// Generated files to mount over /etc/resolv.conf and /etc/hosts.
     pub etc_files: Vec<FileMount>,
     /// The name server to which Docker's resolver forwards, instead of the host's servers.

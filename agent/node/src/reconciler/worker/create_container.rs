@@ -38,6 +38,15 @@ impl Worker {
         let _permit = self.limiter.acquire_for_create().await;
         let _call = self.track_call()?;
         let mut context = self.base_context(desired);
+        if desired
+            .assignments
+            .swarm
+            .as_ref()
+            .is_some_and(|swarm| swarm.rotates_logs)
+            && self.channels.has_data_plane
+        {
+            context.log_defaults = in_place(|| self.engine.log_defaults());
+        }
         self.add_networks(&mut context, &task, desired).await?;
         context.files = self.write_secrets_and_configs(&task, desired, &context)?;
         let chosen = dynamic_ports::allocate(&mut task.ports)

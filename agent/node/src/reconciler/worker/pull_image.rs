@@ -49,9 +49,14 @@ impl Worker {
             (true, true) => Purpose::Update,
             (true, false) => Purpose::Refresh,
         };
+        // A name that a user has built or loaded stays the user's.
+        let engine = match origin {
+            Some(Origin::Node) => self.engine.without_ledger(),
+            _ => self.engine.clone(),
+        };
         let start = Instant::now();
         let pulled = tokio::select! {
-            pulled = self.pulls.pull(&self.engine, &spec.image, auth, purpose) => pulled,
+            pulled = self.pulls.pull(&engine, &spec.image, auth, purpose) => pulled,
             () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
         };
         let name = image_pull::with_tag(&spec.image);

@@ -26,8 +26,8 @@ use crate::rpc::wire::logs_client::LogsClient;
 use crate::rpc::wire::membership_client::MembershipClient;
 use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
 use crate::rpc::wire::{
-    JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk, TunnelRequest,
-    VolumeNameList,
+    ImageList, JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk,
+    TunnelRequest, VolumeNameList,
 };
 
 /// Timeout of a call. It equals the time that a manager waits for a new leader.
@@ -312,6 +312,17 @@ impl NodeClient {
             Ok(Some(ControlClient::new(channel).list_images(request).await?))
         });
         Ok(response.await?.into_inner().references)
+    }
+
+    /// Lists the images of these repositories that this node must keep.
+    pub async fn list_needed_images(&self, repositories: Vec<String>) -> Result<Vec<String>, ClientError> {
+        let request = ImageList { names: repositories };
+        let response = self.call(CALL_TIMEOUT, request, |channel, request| async {
+            Ok(Some(
+                ControlClient::new(channel).list_needed_images(request).await?,
+            ))
+        });
+        Ok(response.await?.into_inner().names)
     }
 
     /// Returns those of this node's volumes in `names` that a service names.

@@ -51,6 +51,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Control/ReportReplication", "---++++--++-"),
     ("Control/ReportLease", "---++++--++-"),
     ("Control/ListImages", "---++++--++-"),
+    ("Control/ListNeededImages", "---++++--++-"),
     ("Control/FilterServiceVolumes", "---++++--++-"),
     ("Ca/GetRoot", "+--++++-+++-"),
     ("Ca/Issue", "+--++++-+++-"),

@@ -38,7 +38,7 @@ async fn restore_at(
         description: NodeDescription::default(),
         max_level: feature_level::LATEST,
     };
-    crate::restore(directory, backup, listen, &host, clock.clone()).await
+    crate::restore(directory, backup, None, listen, &host, clock.clone()).await
 }
 
 fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credentials {

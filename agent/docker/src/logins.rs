@@ -1,8 +1,8 @@
-//! Reads the registry logins of `docker login`, for `--with-registry-auth`.
+//! Reads the registry logins of `docker login`, for `--with-registry-auth` and for a node's own pulls.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use base64::Engine;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_common::{default_if_not_found, text_file};
 use skep_host::say_error;
-
-use crate::core::image;
+use skep_model::image_name;
+use tokio::process::Command;
 
 /// The key of Docker Hub's login.
 const HUB: &str = "https://index.docker.io/v1/";
@@ -77,13 +77,14 @@ impl Logins {
     }
 
     /// Returns the header `X-Registry-Auth` for the image, or `None` if there is no login for its registry.
-    pub fn header(&self, image: &str) -> anyhow::Result<Option<String>> {
-        let server = match image::registry(image) {
+    pub async fn header(&self, image: &str) -> anyhow::Result<Option<String>> {
+        let server = match image_name::registry(image) {
             None | Some("docker.io" | "index.docker.io") => HUB,
             Some(host) => host,
         };
         let Some(mut login) = self
             .find(server)
+            .await
             .with_context(|| format!("read the login for {server}"))?
         else {
             return Ok(None);
@@ -92,7 +93,7 @@ impl Logins {
         Ok(Some(URL_SAFE.encode(serde_json::to_vec(&login)?)))
     }
 
-    fn find(&self, server: &str) -> anyhow::Result<Option<Login>> {
+    async fn find(&self, server: &str) -> anyhow::Result<Option<Login>> {
         if let Some(login) = stored(&self.variable.auths[server])? {
             return Ok(Some(login));
         }
@@ -103,7 +104,7 @@ impl Logins {
         } = &self.file;
         let helper = cred_helpers[server].as_str().or(creds_store.as_deref());
         if let Some(helper) = helper.filter(|helper| !helper.is_empty()) {
-            return run_helper(helper, server);
+            return run_helper(helper, server).await;
         }
         let mut entries = auths.as_object().into_iter().flatten();
         let by_host = entries
@@ -156,7 +157,8 @@ fn stored(entry: &Value) -> anyhow::Result<Option<Login>> {
     Ok((login != Login::default()).then_some(login))
 }
 
-fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
+/// Dropping the future kills the helper.
+async fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
     let program = format!("docker-credential-{helper}");
     // The input is written first, because a helper may exit without reading it.
     let (reader, mut writer) = std::io::pipe()?;
@@ -164,7 +166,9 @@ fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
     drop(writer);
     let mut command = Command::new(&program);
     command.arg("get").stdin(reader).stderr(Stdio::inherit());
-    let output = command.output().with_context(|| format!("run {program}"))?;
+    let helper = command.stdout(Stdio::piped()).kill_on_drop(true).spawn();
+    let helper = helper.with_context(|| format!("run {program}"))?;
+    let output = helper.wait_with_output().await?;
     let text = String::from_utf8_lossy(&output.stdout);
     // In the credential helper protocol, only this text distinguishes a missing login from a failure.
     if text.starts_with("credentials not found") {
@@ -187,13 +191,18 @@ fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use serde_json::json;
 
     use super::*;
 
     /// Returns the login for the image as `USER PASSWORD`.
     fn find(file: Config, variable: Config, image: &str) -> Option<String> {
-        let header = Logins { file, variable }.header(image).unwrap()?;
+        let header = Logins { file, variable }
+            .header(image)
+            .now_or_never()
+            .unwrap()
+            .unwrap()?;
         let login: Value = serde_json::from_slice(&URL_SAFE.decode(header).unwrap()).unwrap();
         Some(format!(
             "{} {}",

@@ -1,0 +1,98 @@
+//! Shows the nodes and volumes of a swarm's backup, and asks which nodes are lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, bail, ensure};
+use prost::Message;
+use skep_client::prompt::prompt;
+use skep_model::recovery_requests::Losses;
+use skep_model::{BackupRef, NodeId, VolumeRecord};
+use skep_orchestrator::backup_file::Backup;
+use skep_orchestrator::restored_state::backup_to_restore;
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::swarm_summary::members;
+use skep_volume::api::requests::RepositoryConfig;
+use skep_volume::backups::swarm_state::volume_backups;
+
+use crate::commands::tables::table;
+use crate::commands::volume::backups::{for_volume, since};
+
+/// Finds each volume's newest backup. The swarm keeps its own S3 key if that still works, because the one that a
+/// user restores with may allow more.
+pub async fn find_backups(state: &ClusterState, config: RepositoryConfig) -> anyhow::Result<Losses> {
+    let stored = state.backup_repository.as_ref();
+    let stored = &stored.context("the swarm's backup names no repository")?.config;
+    let given = config.with_key(stored.master_key.clone());
+    let all = volume_backups(&given).await?;
+    let is_same_place = (&given.location, &given.endpoint) == (&stored.location, &stored.endpoint);
+    let is_valid = is_same_place && (given == *stored || volume_backups(stored).await.is_ok());
+    let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
+    let newest = |record: &VolumeRecord| {
+        let backup = for_volume(&all, &record.id, swarm).pop()?;
+        let identity = backup
+            .identities
+            .iter()
+            .find(|one| one.id == record.id.as_str())?;
+        let reference = BackupRef {
+            id: backup.id.clone(),
+            at: backup.at,
+            generation: identity.generation,
+        };
+        Some((record.id.clone(), reference))
+    };
+    Ok(Losses {
+        nodes: BTreeSet::new(),
+        backups: BTreeMap::from_iter(state.volumes.values().filter_map(|record| newest(record))),
+        repository: (!is_valid).then(|| given.encode_to_vec()),
+    })
+}
+
+/// Lists the nodes, and the backup that each of their volumes would get.
+pub fn describe(backup: &Backup, losses: &Losses) -> String {
+    let state = &backup.state;
+    let mut rows = table(&["NODE", "ADDRESS", "VOLUME", "NEWEST BACKUP"]);
+    for node in members(state) {
+        let records = state.volumes.values().filter(|record| record.node_id == node.id);
+        let mut volumes = Vec::from_iter(records.map(|record| {
+            let age = backup_to_restore(record, losses).map(|found| format!("{} old", since(found.at)));
+            (record.name.clone(), age.unwrap_or_else(|| "none".to_string()))
+        }));
+        volumes.sort();
+        volumes.resize(volumes.len().max(1), Default::default());
+        for (volume, age) in volumes {
+            rows.add_row([node_name(node).to_string(), node.address.clone(), volume, age]);
+        }
+    }
+    format!(
+        "\n{rows}\n\nThis host replaces {}. A lost node's volumes get their newest backups. Without one, or if a surviving node has a standby copy, \
+         the tasks wait for your choice.",
+        state.name_of_node(&backup.node_id)
+    )
+}
+
+/// Returns the nodes in `answer`, and prompts for it if it is absent.
+pub fn ask(state: &ClusterState, answer: Option<String>) -> anyhow::Result<BTreeSet<NodeId>> {
+    let question = "Which nodes are lost for good, with their disks? Enter their names, or all, or none:";
+    let answer = answer.map_or_else(|| prompt(question), Ok)?;
+    let names = Vec::from_iter(answer.split([',', ' ']).filter(|name| !name.is_empty()));
+    let find = |name: &&str| {
+        let found = members(state).filter(|node| node.id == *name || node_name(node) == *name);
+        let ids = Vec::from_iter(found.map(|node| node.id.to_string()));
+        ensure!(
+            !ids.is_empty(),
+            "the swarm has no node {name}. Nothing was changed"
+        );
+        ensure!(
+            ids.len() == 1,
+            "several nodes are named {name}: give one of the ids {}",
+            ids.join(", ")
+        );
+        Ok(NodeId::from(ids[0].as_str()))
+    };
+    match names.as_slice() {
+        [] => bail!("nothing was changed. The option --lost names the lost nodes"),
+        ["none"] => Ok(BTreeSet::new()),
+        ["all"] => Ok(state.nodes.keys().cloned().collect()),
+        _ => names.iter().map(find).collect(),
+    }
+}
