@@ -39,7 +39,12 @@ pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], fail
     if pending.is_empty() {
         return;
     }
-    for old in kept_tasks::removed(round.state) {
+    let has_mounts = pending.iter().any(|task| !task.spec.container.mounts.is_empty());
+    for old in has_mounts
+        .then(|| kept_tasks::removed(round.state))
+        .into_iter()
+        .flatten()
+    {
         let node = round.state.name_of_node(&old.node_id);
         for task in pending.extract_if(.., |task| kept_tasks::succeeds(task, old)) {
             let reason =

@@ -245,7 +245,10 @@ fn volume_cases() -> Vec<Case> {
         ),
         case(
             "backup",
-            |s| s.world = with_database(),
+            |s| {
+                s.world = with_database();
+                record_swarm_backup(&mut s.world, "");
+            },
             |s| s.end_backup(VolumeJobPhase::Done),
             |s| s.end_backup(VolumeJobPhase::Failed),
         ),
