@@ -98,7 +98,7 @@ fn save(cluster: &Cluster, dir: &Path) -> Result<u64> {
         skep(cluster.node(3), &check).map(Some)
     })?;
 
-    // The swarm's backup does not know these backups.
+    // The swarm's backup does not know these backups, because they are no change.
     let saved = commits(cluster)?;
     skep(manager, "volume backup create postgres")?;
     skep(manager, "volume backup create notes")?;
@@ -133,9 +133,7 @@ fn restore(cluster: &Cluster, dir: &Path, saved: u64) -> Result<()> {
     fs::write(backups.join("skep-20990101-000000.backup"), "forged")?;
 
     let output = skep(host, &format!("{restore}/key --lost all"))?;
-    let rows = output
-        .lines()
-        .filter(|line| line.starts_with("node") && line.ends_with(" old"));
+    let rows = output.lines().filter(|line| line.trim_end().ends_with(" old"));
     ensure!(rows.count() == 5, "{output}");
     let restored = commits(cluster)?;
     ensure!(restored >= saved && saved > 0, "{restored} of {saved} commits");

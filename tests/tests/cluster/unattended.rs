@@ -92,21 +92,25 @@ fn run(kind: Engine) -> Result<()> {
     fixture.accept(&USERS)?;
     let config = json!({
         "version": "0.1",
-        "log": {"level": "panic", "accesslog": {"disabled": true}},
+        "log": {"level": "error", "accesslog": {"disabled": true}},
         "storage": {"filesystem": {"rootdirectory": fixture.dir}},
         "http": {"addr": ":5000"},
         "auth": {"htpasswd": {"realm": "test", "path": fixture.dir.join("htpasswd")}},
     });
     let file = fixture.dir.join("config.yml").display().to_string();
     fs::write(&file, config.to_string())?;
-    let registry = fixture
-        .cluster
-        .client
-        .start_program(&["docker-registry", "serve", &file])?;
+    let registry = fixture.cluster.client.start_program(&[
+        "sh",
+        "-c",
+        r#"exec docker-registry serve "$0" 2>"$0.log""#,
+        &file,
+    ])?;
     let result = (|| {
+        let curl = format!("curl --silent {}", host());
         until("the registry", DEFAULT_TIMEOUT, || {
-            fixture.publish("own:1").map(Some)
+            fixture.cluster.client.exec(&words(&curl))?.ok().map(Some)
         })?;
+        fixture.publish("own:1")?;
         let own = fixture.deploy_versions().context("deploy")?;
         fixture.expire_login().context("expire the login")?;
         drop(registry);

@@ -197,6 +197,13 @@ fn fill_maps(lab: &mut Lab) {
         ..published_port(number, Protocol::Tcp, 11, 2)
     };
     lab.tables.published.extend((10_000..19_000).map(port));
+    // Only a port with several tasks has rows.
+    let with_rows = |number: u16| PublishedEntry {
+        seed: number.into(),
+        rows_log2: 12,
+        ..published(number, [2, 3].map(|host| (Ipv4Addr::new(10, 255, 15, host), 2)))
+    };
+    lab.tables.published.extend((20_000..20_010).map(with_rows));
     let tasks = (0..17_000).map(|number| (Ipv4Addr::from_bits(0x0aff_1000 + number), 2));
     lab.tables.published.push(PublishedEntry {
         rows_log2: 4,
