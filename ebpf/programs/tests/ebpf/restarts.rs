@@ -186,12 +186,16 @@ fn an_upgrade_loses_no_packet_with_clsact() {
 
 /// Adds more backends, ports, tasks and rows than the maps hold at first.
 fn fill_maps(lab: &mut Lab) {
-    lab.tables.services.extend((0..8200).map(|number| ServiceEntry {
-        vni: APP,
-        vip: Ipv4Addr::from_bits(0x0a64_0000 + number).into(),
-        backends: vec![app(10).into(), app(11).into()],
-        prefers_local: false,
-    }));
+    // A task replies with the virtual IP of its last service, which must remain the lab's.
+    lab.tables.services.splice(
+        0..0,
+        (0..8200).map(|number| ServiceEntry {
+            vni: APP,
+            vip: Ipv4Addr::from_bits(0x0a64_0000 + number).into(),
+            backends: vec![app(10).into(), app(11).into()],
+            prefers_local: false,
+        }),
+    );
     let port = |number: u16| PublishedEntry {
         seed: (number / 50).into(),
         ..published_port(number, Protocol::Tcp, 11, 2)
@@ -283,7 +287,12 @@ fn all_programs_follow_a_grown_map_and_keep_their_state() {
         }
         for stream in &mut streams {
             stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
-            assert_eq!(exchange(stream).expect("open"), "said\n");
+            let reply = exchange(stream).map_err(|error| error.kind());
+            assert_eq!(
+                reply.as_deref(),
+                Ok("said\n"),
+                "{stream:?}, restarted: {is_restarted}"
+            );
         }
     }
 }
