@@ -57,6 +57,8 @@ struct Path {
     failed: u32,
     /// Selects the subnet to test. It advances only after a success, so one filtered subnet closes the path.
     turn: usize,
+    /// Chooses the addresses and ports. It changes after a pause, because the network may block just those ports.
+    seed: Option<u64>,
 }
 
 impl Default for Path {
@@ -72,6 +74,7 @@ impl Default for Path {
             passed: 0,
             failed: 0,
             turn: 0,
+            seed: None,
         }
     }
 }
@@ -86,6 +89,7 @@ impl Path {
         self.failed += 1;
         if self.failed == DECISIVE_ROUNDS {
             self.failed = 0;
+            self.seed = None;
             self.paused_until = now + self.pause.next(random);
             self.decide(Outcome::Lost);
         }
@@ -182,7 +186,8 @@ impl Paths {
                 traffic,
                 id: random(),
             };
-            let new = round.packets(&peer, &segment.subnets, path.turn, self.vxlan_port);
+            let seed = *path.seed.get_or_insert(round.id);
+            let new = round.packets(&peer, &segment.subnets, path.turn, seed, self.vxlan_port);
             path.round = Some(OpenRound {
                 id: round.id,
                 started_at: now,

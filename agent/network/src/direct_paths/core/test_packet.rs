@@ -5,6 +5,9 @@
 //! A stateful firewall sees only a part of such a connection, and then takes its segments for invalid ones. It
 //! may still pass a lone ACK (`nf_conntrack_tcp_loose`), but not a lone FIN. So each round has both.
 //!
+//! A hypervisor's connection tracker stores each new pair of addresses and ports, for TCP up to five days. So a path
+//! repeats a few of them.
+//!
 //! The signature covers the addresses, the ports and the size, so a rewritten packet does not count.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,6 +27,8 @@ const TCP: u8 = 6;
 const UDP: u8 = 17;
 const TCP_FIN: u8 = 0x01;
 const TCP_ACK: u8 = 0x10;
+/// Divide the ports, so that a firewall that passes only high ones fails the test.
+const PORT_SHIFTS: [u32; 3] = [0, 3, 7];
 /// Addresses for documentation (RFC 5737, RFC 3849). They stand for clients, and for a missing subnet.
 const CLIENTS: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 128)), 25);
 const SUBNET_V6: IpNet =
@@ -36,15 +41,23 @@ pub struct Round {
     pub sender: u32,
     pub receiver: u32,
     pub traffic: DirectTraffic,
-    /// A random number, which also chooses the addresses and ports.
+    /// A random number.
     pub id: u64,
 }
 
 impl Round {
-    /// Builds the round's packets. `turn` selects one of the `subnets` of the traffic's family. No packet has
-    /// `vxlan_port`, because the data plane sends no such packet directly.
-    pub fn packets(self, peer: &Peer, subnets: &[IpNet], turn: usize, vxlan_port: u16) -> Vec<TestPacket> {
-        let random = (self.id >> 32) as u32;
+    /// Builds the round's packets. `turn` selects one of the `subnets` of the traffic's family, and a range of
+    /// ports. `seed` chooses the addresses and ports in them. No packet has `vxlan_port`, because the data plane sends no such packet directly.
+    pub fn packets(
+        self,
+        peer: &Peer,
+        subnets: &[IpNet],
+        turn: usize,
+        seed: u64,
+        vxlan_port: u16,
+    ) -> Vec<TestPacket> {
+        let random = (seed >> 32) as u32;
+        let shift = PORT_SHIFTS[turn % PORT_SHIFTS.len()];
         let within = |fallback: IpNet| {
             let is_of_family = |subnet: &&IpNet| subnet.addr().is_ipv4() == fallback.addr().is_ipv4();
             let family: Vec<&IpNet> = subnets.iter().filter(is_of_family).collect();
@@ -74,8 +87,8 @@ impl Round {
             destination_mac: peer.link.peer_mac,
             source_mac: peer.link.own_mac,
             // The FIN has another port, so that the ACK does not open a connection for it.
-            source: SocketAddr::new(source, port(self.id as u16 ^ u16::from(tcp_flags) << 8)),
-            destination: SocketAddr::new(destination, port((self.id >> 16) as u16)),
+            source: SocketAddr::new(source, port((seed as u16 >> shift) ^ u16::from(tcp_flags) << 8)),
+            destination: SocketAddr::new(destination, port((seed >> 16) as u16 >> shift)),
             protocol,
             tcp_flags,
             size: peer.link.mtu.min(u16::MAX.into()) as u16,
@@ -98,8 +111,8 @@ fn host(subnet: IpNet, random: u32) -> IpAddr {
 pub struct TestPacket {
     pub destination_mac: [u8; 6],
     pub source_mac: [u8; 6],
-    source: SocketAddr,
-    destination: SocketAddr,
+    pub(super) source: SocketAddr,
+    pub(super) destination: SocketAddr,
     protocol: u8,
     tcp_flags: u8,
     /// The length of the IP packet, in bytes.
@@ -290,7 +303,7 @@ mod tests {
             traffic,
             id,
         };
-        round.packets(&peer, &subnets, turn, 4789)
+        round.packets(&peer, &subnets, turn, id, 4789)
     }
 
     proptest! {
@@ -331,7 +344,7 @@ mod tests {
         let destination =
             |traffic, turn| packets(traffic, (5 << 32) | (4789 << 16), 1450, turn)[1].destination;
         assert_eq!(destination(DirectTraffic::Ipv4, 0).to_string(), "10.0.1.4:4788");
-        assert_eq!(destination(DirectTraffic::Ipv4, 1).to_string(), "10.0.2.4:4788");
-        assert_eq!(destination(DirectTraffic::Ipv6, 1).to_string(), "[fd00::4]:4788");
+        assert_eq!(destination(DirectTraffic::Ipv4, 1).to_string(), "10.0.2.4:598");
+        assert_eq!(destination(DirectTraffic::Ipv6, 1).to_string(), "[fd00::4]:598");
     }
 }

@@ -152,3 +152,13 @@ fn a_request_tests_all_paths_in_batches_and_permits_nothing_while_off() {
         assert_eq!(path.traffic, expected);
     }
 }
+
+#[test]
+fn a_path_repeats_a_few_addresses_and_ports() {
+    let seen = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    Node::new(1).run(1000, |packet| {
+        seen.borrow_mut().insert((packet.source, packet.destination));
+        true
+    });
+    assert_eq!(seen.borrow().len(), 9);
+}
