@@ -9,6 +9,7 @@ use serde_json::json;
 use skep_client::{delete, escape, exists, get, get_prefix, post, with_registry_auth_bytes};
 use skep_docker::core::slot_paths::is_placeholder;
 use skep_model::{HealthConfig, Platform};
+use tokio::sync::Mutex;
 
 /// More than the tar archive of an empty directory has, with its extended attributes.
 const MAX_EMPTY_ARCHIVE_BYTES: usize = 16 << 10;
@@ -19,7 +20,7 @@ struct Image {
     config: Option<Config>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Config {
     volumes: Option<BTreeMap<String, IgnoredAny>>,
@@ -45,17 +46,31 @@ struct ErrorDetail {
     message: String,
 }
 
+/// Inspects each image only once, because that takes containerd's store tens of milliseconds. Call it only after
+/// the build.
+async fn config(image: &str) -> anyhow::Result<Config> {
+    static INSPECTED: Mutex<BTreeMap<String, Config>> = Mutex::const_new(BTreeMap::new());
+    let mut inspected = INSPECTED.lock().await;
+    if !inspected.contains_key(image) {
+        let found: Image = get(&format!("/images/{image}/json")).await?;
+        inspected.insert(image.to_string(), found.config.unwrap_or_default());
+    }
+    Ok(inspected[image].clone())
+}
+
 /// Returns the paths of the image's `VOLUME` instructions, sorted. Fails if the Engine lacks the image.
 pub async fn volumes(image: &str) -> anyhow::Result<Vec<String>> {
-    let image: Image = get(&format!("/images/{image}/json")).await?;
-    let volumes = image.config.and_then(|config| config.volumes);
-    Ok(volumes.unwrap_or_default().into_keys().collect())
+    Ok(config(image)
+        .await?
+        .volumes
+        .unwrap_or_default()
+        .into_keys()
+        .collect())
 }
 
 /// Whether the image has a `HEALTHCHECK`. Fails if the Engine lacks the image.
 pub async fn has_health_check(image: &str) -> anyhow::Result<bool> {
-    let image: Image = get(&format!("/images/{image}/json")).await?;
-    let check = image.config.and_then(|config| config.healthcheck);
+    let check = config(image).await?.healthcheck;
     Ok(check.is_some_and(|check| check.test.first().is_some_and(|kind| kind != "NONE")))
 }
 
