@@ -12,12 +12,8 @@ use std::time::Duration;
 
 use super::blocks::{BlockBitmap, bitmap_entries, mark};
 
-/// The name of the dirty-folio event: first for Linux 5.17 and later, then for earlier versions
-/// (mm/page-writeback.c, `folio_account_dirtied`).
-pub const DIRTY_EVENTS: [&str; 2] = [
-    "writeback/writeback_dirty_folio",
-    "writeback/writeback_dirty_page",
-];
+/// The event for a dirty folio (mm/page-writeback.c, `folio_account_dirtied`).
+pub const DIRTY_EVENT: &str = "writeback/writeback_dirty_folio";
 /// The event for the start of a direct or DAX write, and its filter: `IOMAP_WRITE` or `IOMAP_ZERO`, combined
 /// with `IOMAP_DIRECT` or `IOMAP_DAX` (include/linux/iomap.h).
 pub const DIRECT_START_EVENT: (&str, &str) = ("iomap/iomap_iter", "(flags & 3) && (flags & 272) && ");

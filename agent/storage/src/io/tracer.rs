@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::root_dir::RootDir;
 use crate::core::blocks::BlockBitmap;
 use crate::core::write_trace::{
-    Change, DIRECT_END_EVENT, DIRECT_START_EVENT, DIRTY_EVENTS, EVENT_GROUPS, Event, WriteLog, parse,
+    Change, DIRECT_END_EVENT, DIRECT_START_EVENT, DIRTY_EVENT, EVENT_GROUPS, Event, WriteLog, parse,
 };
 
 const TRACEFS: &str = "/sys/kernel/tracing";
@@ -233,17 +233,13 @@ impl Tracer {
         ] {
             fs::write(file(name), value)?;
         }
-        let dirty = DIRTY_EVENTS
-            .into_iter()
-            .find(|name| file("events").join(name).exists())
-            .unwrap_or(DIRTY_EVENTS[0]);
         let groups = EVENT_GROUPS
             .into_iter()
             .filter(|group| group.iter().all(|name| file("events").join(name).exists()));
         let events = groups
             .flatten()
             .map(|name| (*name, ""))
-            .chain([(dirty, ""), DIRECT_START_EVENT]);
+            .chain([(DIRTY_EVENT, ""), DIRECT_START_EVENT]);
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE)?
             .ok_or(io::ErrorKind::Unsupported)?
             .unsigned_abs();

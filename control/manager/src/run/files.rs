@@ -19,7 +19,7 @@ use crate::raft::high_water_mark;
 
 pub(super) const NODE_FILE: &str = "node.json";
 pub(super) const RAFT_DIR: &str = "raft";
-/// The format version of the entire state directory. Development builds stored no version.
+/// The format version of the entire state directory.
 const FORMAT: u32 = 1;
 
 /// What a swarm member persists about itself across restarts, apart from its identity (`node.json` in the
@@ -45,8 +45,7 @@ pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
 
 #[derive(Serialize, Deserialize)]
 struct Content {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    format: Option<u32>,
+    format: u32,
     #[serde(flatten)]
     info: MemberInfo,
     /// The JSON fields that later builds add. The checksum covers them in sorted order, so they must be
@@ -89,7 +88,7 @@ pub(super) fn load_member_info(state_dir: &Path) -> Result<Option<MemberInfo>, R
         return Ok(None);
     };
     match Checksummed::read(&bytes) {
-        Ok(content) if content.format == Some(FORMAT) => Ok(Some(content.info)),
+        Ok(content) if content.format == FORMAT => Ok(Some(content.info)),
         Ok(_) => Err(RunError::Incompatible { path }),
         Err(source) => Err(RunError::Decode { path, source }),
     }
@@ -116,7 +115,7 @@ pub(super) fn store(state_dir: &Path, identity: &Identity, info: &MemberInfo) ->
 pub fn store_member_info(state_dir: &Path, info: &MemberInfo) -> Result<(), RunError> {
     let path = state_dir.join(NODE_FILE);
     let content = Content {
-        format: Some(FORMAT),
+        format: FORMAT,
         info: info.clone(),
         added: BTreeMap::new(),
     };
