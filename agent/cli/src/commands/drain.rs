@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Service, Task};
 use skep_client::{escape, get, post};
 use skep_host::{say, say_error};
-use skep_model::{NodeId, NodeState, TaskState};
+use skep_model::{Availability, NodeId, NodeState, TaskState};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::flows::parse_duration;
@@ -34,7 +34,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let deadline = Instant::now() + options.timeout;
     let node: Node = get(&format!("/nodes/{}", escape(&options.node))).await?;
     let name = &node.description.hostname;
-    let mut drain = Drain::new(node.id.clone());
+    let mut drain = Drain::new(node.id.clone(), node.spec.availability() == Availability::Drain);
     // With a history limit of 0, a stopped task is gone at once.
     let own = tasks(json!({"node": [node.id]})).await?;
     // On a node that is down, the managers want only the tasks that they know to be running.

@@ -14,6 +14,8 @@ pub struct Drain {
     services: BTreeSet<ServiceId>,
     /// The slots that had an unfinished task on the node during this command.
     leaving: BTreeSet<Slot>,
+    /// Whether the node was drained before this command.
+    is_repeated: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -39,8 +41,9 @@ fn is_global(task: &Task) -> bool {
 }
 
 impl Drain {
-    pub fn new(node_id: NodeId) -> Drain {
+    pub fn new(node_id: NodeId, is_repeated: bool) -> Drain {
         Drain {
+            is_repeated,
             node_id,
             services: BTreeSet::new(),
             leaving: BTreeSet::new(),
@@ -52,7 +55,7 @@ impl Drain {
     }
 
     pub fn concerns(&self, service_id: &ServiceId) -> bool {
-        self.services.contains(service_id)
+        self.is_repeated || self.services.contains(service_id)
     }
 
     /// Records the node's tasks.
@@ -93,7 +96,14 @@ impl Drain {
                 .iter()
                 .filter(|task| task.status.state == TaskState::Shutdown);
             let last_stopped = stopped.max_by_key(|task| task.version.index);
-            if !self.leaving.contains(&slot) && last_stopped.is_none_or(|task| task.node_id != self.node_id) {
+            // Replacements that keep failing push the node's task out of the history.
+            let has_failed =
+                |task: &&Task| [TaskState::Failed, TaskState::Rejected].contains(&task.status.state);
+            let has_left = match last_stopped {
+                Some(task) => task.node_id == self.node_id,
+                None => self.is_repeated && tasks.iter().any(has_failed),
+            };
+            if !self.leaving.contains(&slot) && !has_left {
                 continue;
             }
             let wanted = tasks
@@ -132,7 +142,7 @@ mod tests {
     /// Each step has tasks of one slot as `NODE DESIRED STATE`, oldest first. `n1` is drained. The node `tied`
     /// stands for a task that waits for `n1`.
     fn last_progress(slot: u64, steps: &[&[&str]], is_down: bool) -> Progress {
-        let mut drain = Drain::new("n1".into());
+        let mut drain = Drain::new("n1".into(), steps[0].iter().all(|task| !task.starts_with("n1")));
         let task = |(index, text): (usize, &&str)| -> Task {
             let [node, desired, state] = Vec::from_iter(text.split(' '))[..] else {
                 panic!("{text}")
@@ -180,6 +190,9 @@ mod tests {
                 &[&["n1 shutdown shutdown", "n2 shutdown failed", "n2 ready ready"]],
                 "web.1 to start",
             ),
+            (&[&["n2 shutdown rejected", "n2 ready ready"]], "web.1 to start"),
+            (&[&["n2 shutdown failed", "n2 running running"]], ""),
+            (&[&["n2 running pending"]], ""),
             // The slot has left the node long ago.
             (
                 &[&[
