@@ -185,7 +185,16 @@ async fn run_replication(
             .client
             .report_replication(ReportReplication { id, node_id, status })
     };
-    tokio::join!(work, report(status.subscribe(), send));
+    // Restored managers have an old status, and would offer an old recovery point.
+    let repeat_after_restore = async {
+        let mut desired = context.desired.clone();
+        let mut known = generation;
+        while desired.changed().await.is_ok() {
+            let current = generation_of(&desired.borrow().assignments);
+            status.send_if_modified(|_| std::mem::replace(&mut known, current) != current);
+        }
+    };
+    tokio::join!(work, report(status.subscribe(), send), repeat_after_restore);
 }
 
 #[cfg(test)]

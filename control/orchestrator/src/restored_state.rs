@@ -12,7 +12,7 @@ use skep_model::*;
 
 use crate::backup_file::{Backup, BackupError};
 use crate::snapshot::SnapshotError;
-use crate::state::{By, ClusterState};
+use crate::state::ClusterState;
 use crate::trusted_roots;
 
 /// The number of indexes that the restored Raft log skips. Nodes and clients may have seen indexes that were
@@ -102,7 +102,8 @@ pub fn take_over(
 /// Removes the lost nodes from a restored state, and points their volumes to the newest backups. `manager` is
 /// the node that this host replaces. If it is lost, it keeps its id and gives up its tasks and volumes.
 ///
-/// A node stays if a surviving node has a standby copy of its volumes, because that is newer than a backup.
+/// A volume with a standby on a surviving node stays where it is, and so does its node. The state is too old to say
+/// whether that copy is newer than the backup.
 pub fn give_up(
     state: &mut ClusterState,
     manager: &NodeId,
@@ -119,9 +120,12 @@ pub fn give_up(
         state.volume_replications.remove(&id);
     }
     let volumes = state.volumes.values();
-    let lost = volumes.filter(|record| losses.nodes.contains(&record.node_id));
-    for id in Vec::from_iter(lost.map(|record| record.id.clone())) {
-        if let Some(mut record) = state.volumes.edit(&id) {
+    let on_lost_nodes = volumes.filter(|record| losses.nodes.contains(&record.node_id));
+    let (copied, lost): (Vec<_>, Vec<_>) = on_lost_nodes
+        .cloned()
+        .partition(|record| has_standby(state, record, losses));
+    for id in lost.iter().map(|record| &record.id) {
+        if let Some(mut record) = state.volumes.edit(id) {
             if let Some(backup) = backup_to_restore(&record, losses).cloned() {
                 record.generation = record.generation.max(backup.generation);
                 record.is_established |= backup.generation == record.generation;
@@ -132,15 +136,26 @@ pub fn give_up(
         }
     }
     for id in &losses.nodes {
-        match id == manager {
-            true => reset_manager(state, id, now),
-            false => {
-                remove_node(state, id, now);
-                state.volume_scans.remove(id);
-            }
+        if id == manager {
+            reset_manager(state, id, &lost, now);
+        } else if copied.iter().all(|record| record.node_id != id) {
+            remove_node(state, id, now);
+        } else {
+            state.volume_scans.remove(id);
         }
     }
+    // The removal of the manager has marked its other volumes as lost too.
+    for record in copied {
+        state.volumes.insert(record.id.clone(), record);
+    }
     Ok(())
+}
+
+/// Whether a node that is not lost may have a standby copy of the volume.
+pub fn has_standby(state: &ClusterState, record: &VolumeRecord, losses: &Losses) -> bool {
+    let name = std::slice::from_ref(&record.name);
+    let mut replications = state.volume_replications.values();
+    replications.any(|one| one.covers(&record.node_id, name) && !losses.nodes.contains(&one.to))
 }
 
 /// Returns the volume's newest backup, unless a user has replaced that data since.
@@ -153,8 +168,8 @@ pub fn backup_to_restore<'a>(record: &'a VolumeRecord, losses: &'a Losses) -> Op
         .or(recorded)
 }
 
-/// Applies `docker node rm --force`. Returns whether that has removed the node.
-fn remove_node(state: &mut ClusterState, id: &NodeId, now: Timestamp) -> bool {
+/// Applies `docker node rm --force`. The node's standbys are hidden meanwhile, because they would prevent it.
+fn remove_node(state: &mut ClusterState, id: &NodeId, now: Timestamp) {
     let command = Command {
         now,
         change: Some(Change::RemoveNode(RemoveNode {
@@ -163,12 +178,13 @@ fn remove_node(state: &mut ClusterState, id: &NodeId, now: Timestamp) -> bool {
         })),
         request_id: None,
     };
+    let replications = std::mem::take(&mut state.volume_replications);
     state.apply(state.index + 1, &command);
-    !state.nodes.contains_key(id)
+    state.volume_replications = replications;
 }
 
-/// Removes the manager's node, and adds it again without tasks and volumes.
-fn reset_manager(state: &mut ClusterState, id: &NodeId, now: Timestamp) {
+/// Removes the manager's node, and adds it again without its tasks and without the `lost` volumes.
+fn reset_manager(state: &mut ClusterState, id: &NodeId, lost: &[Arc<VolumeRecord>], now: Timestamp) {
     let Some(node) = state.nodes.get(id).cloned() else {
         return;
     };
@@ -178,16 +194,14 @@ fn reset_manager(state: &mut ClusterState, id: &NodeId, now: Timestamp) {
         ..Node::clone(&node)
     };
     state.nodes.insert(id.clone(), Arc::new(as_worker));
-    if remove_node(state, id, now) {
-        Arc::make_mut(&mut state.removed_nodes).retain(|removed| removed != id);
-        state.volume_scans.extend(scan.map(|index| (id.clone(), index)));
-        let volumes = state.volumes.by(By::Node, id).map(|record| record.id.clone());
-        for volume in Vec::from_iter(volumes) {
-            if let Some(mut record) = state.volumes.edit(&volume) {
-                record.node_id.clear();
-                // If this is the same host after all, it may report the data, and then keeps it.
-                record.lost_at = None;
-            }
+    remove_node(state, id, now);
+    Arc::make_mut(&mut state.removed_nodes).retain(|removed| removed != id);
+    state.volume_scans.extend(scan.map(|index| (id.clone(), index)));
+    for volume in lost.iter().filter(|record| record.node_id == id) {
+        if let Some(mut record) = state.volumes.edit(&volume.id) {
+            record.node_id.clear();
+            // If this is the same host after all, it may report the data, and then keeps it.
+            record.lost_at = None;
         }
     }
     state.nodes.insert(id.clone(), node);

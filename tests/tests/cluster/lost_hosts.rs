@@ -1,20 +1,25 @@
 //! Loses all hosts of a swarm, and restores it on a new host with one command. Node 1 is the manager, node 2 runs
 //! the databases, and node 3 is the new host.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Cluster, Node, images, swarm, until};
 
 use super::volumes::backups::{BACKUP_TIMEOUT, refusal, skep, status};
 
-pub const TESTS: &[Test<()>] = &[slow("one_command_restores_a_swarm_with_its_databases", |()| {
-    run()
-})];
+pub const TESTS: &[Test<()>] = &[
+    slow("one_command_restores_a_swarm_with_its_databases", |()| run()),
+    slow("a_restore_keeps_a_standby_that_is_newer_than_the_backups", |()| {
+        with_standby()
+    }),
+];
 
 fn docker(node: &Node, line: &str) -> Result<String> {
     node.docker_ok(&Vec::from_iter(line.split_whitespace()))
@@ -39,21 +44,9 @@ fn commits(cluster: &Cluster) -> Result<u64> {
     Ok(output.split_whitespace().nth(1).context("no count")?.parse()?)
 }
 
-fn run() -> Result<()> {
-    let cluster = Cluster::builder("lost").nodes(3).build()?;
-    images::import_databases(&cluster.nodes[1..])?;
-    let dir = PathBuf::from("/var/lib")
-        .join(cluster.directory().strip_prefix("/run")?)
-        .join("shared");
-    fs::create_dir_all(&dir)?;
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
-    let saved = save(&cluster, &dir).context("save")?;
-    restore(&cluster, &dir, saved).with_context(|| format!("{:?}", status(cluster.node(3))))
-}
-
-/// Returns the number of commits before the last backup.
-fn save(cluster: &Cluster, dir: &Path) -> Result<u64> {
-    let (manager, worker, shared) = (cluster.node(1), cluster.node(2), dir.display());
+/// Makes a swarm of the first two nodes, and returns a directory that all nodes share.
+fn form(cluster: &Cluster) -> Result<PathBuf> {
+    let (manager, worker) = (cluster.node(1), cluster.node(2));
     docker(
         manager,
         &format!("swarm init --advertise-addr {}", manager.address()),
@@ -63,7 +56,26 @@ fn save(cluster: &Cluster, dir: &Path) -> Result<u64> {
         worker,
         &format!("swarm join --token {token} {}", manager.address()),
     )?;
+    let dir = PathBuf::from("/var/lib")
+        .join(cluster.directory().strip_prefix("/run")?)
+        .join("shared");
+    fs::create_dir_all(&dir)?;
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
     fs::write(dir.join("password"), "password")?;
+    Ok(dir)
+}
+
+fn run() -> Result<()> {
+    let cluster = Cluster::builder("lost").nodes(3).build()?;
+    images::import_databases(&cluster.nodes[1..])?;
+    let dir = form(&cluster)?;
+    let saved = save(&cluster, &dir).context("save")?;
+    restore(&cluster, &dir, saved).with_context(|| format!("{:?}", status(cluster.node(3))))
+}
+
+/// Returns the number of commits before the last backup.
+fn save(cluster: &Cluster, dir: &Path) -> Result<u64> {
+    let (manager, shared) = (cluster.node(1), dir.display());
     docker(manager, &format!("secret create token {shared}/password"))?;
     let create = "service create --quiet --detach --no-resolve-image --init";
     let notes =
@@ -139,5 +151,63 @@ fn restore(cluster: &Cluster, dir: &Path, saved: u64) -> Result<()> {
     ensure!(restored >= saved && saved > 0, "{restored} of {saved} commits");
     ensure!(exec(cluster, "notes", "cat /notes/file /run/secrets/token")? == "saved\npassword");
     ensure!(swarm::nodes(host)?.len() == 1);
+    Ok(())
+}
+
+/// The lost manager has two volumes, and the worker has a standby copy of one.
+fn with_standby() -> Result<()> {
+    let cluster = Cluster::builder("standby").nodes(3).build()?;
+    let dir = form(&cluster)?;
+    let (manager, host, shared) = (cluster.node(1), cluster.node(3), dir.display());
+    skep(
+        manager,
+        &format!("volume backup on {shared}/repository --password-file {shared}/password --schedule off"),
+    )?;
+    for (name, replication) in [("copied", "2s"), ("saved", "false")] {
+        let options = format!(
+            "--name {name} --label skep.volume.replication={replication} --mount src={name},dst=/data"
+        );
+        let create =
+            "service create --quiet --detach --no-resolve-image --init --constraint node.role==manager";
+        docker(manager, &format!("{create} {options} busybox sleep 10000"))?;
+        exec(&cluster, name, "echo older >/data/file")?;
+        docker(
+            manager,
+            &format!("service update --detach --constraint-rm node.role==manager {name}"),
+        )?;
+        skep(manager, &format!("volume backup create {name}"))?;
+    }
+    let wait_for_sync = || {
+        let mut seen = BTreeSet::new();
+        until("two new recovery points", BACKUP_TIMEOUT, || {
+            let status: Value =
+                serde_json::from_str(&skep(manager, "volume replication status --format json")?)?;
+            let newest = status.pointer("/replications/0/standby/times/newest_at");
+            seen.extend(newest.map(Value::to_string));
+            Ok((seen.len() > 2).then_some(()))
+        })
+    };
+    wait_for_sync()?;
+    fs::write(dir.join("key"), skep(manager, "backup --show-key")?)?;
+    skep(manager, &format!("backup --confirm-key --key-file {shared}/key"))?;
+    let restore = format!("restore {shared}/repository --key-file {shared}/key");
+    until("the swarm's backup", BACKUP_TIMEOUT, || {
+        skep(host, &format!("{restore} --check")).map(Some)
+    })?;
+    skep(manager, "volume backup create copied")?;
+    exec(&cluster, "copied", "echo newer >/data/file")?;
+    wait_for_sync()?;
+    manager.kill()?;
+
+    let output = skep(
+        host,
+        &format!("{restore} --lost node1 --advertise-addr {}", host.address()),
+    )?;
+    ensure!(output.contains("skep volume choose copied copy"), "{output}");
+    skep(cluster.node(2), &format!("swarm reconnect {}", host.address()))?;
+    ensure!(exec(&cluster, "saved", "cat /data/file")? == "older");
+    ensure!(swarm::containers(&cluster, "copied")?.is_empty());
+    skep(host, "volume choose copied copy --yes")?;
+    ensure!(exec(&cluster, "copied", "cat /data/file")? == "newer");
     Ok(())
 }

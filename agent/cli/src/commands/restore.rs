@@ -92,8 +92,14 @@ async fn from_repository(location: &str, options: Options) -> anyhow::Result<()>
     }
     losses.nodes = losses::ask(&backup.state, options.lost)?;
     let address = send(file, &key, options.addresses.into(), Some(losses.clone())).await?;
-    say!("Restored the swarm. The volumes of lost nodes are restored before their tasks start.");
-    say!("{}", next_steps(&backup, &address, &losses));
+    say!("Restored the swarm. {}", next_steps(&backup, &address, &losses));
+    let steps = Vec::from_iter(losses::standby_steps(&backup, &losses));
+    if !steps.is_empty() {
+        say!(
+            "\nSome tasks wait, because their volumes have a standby copy. Once its node has reconnected, run:\n\n    {}",
+            steps.join("\n    ")
+        );
+    }
     Ok(())
 }
 
@@ -123,7 +129,7 @@ fn next_steps(backup: &Backup, address: &str, losses: &Losses) -> String {
     if !names.is_empty() {
         lines.push(format!(
             "\nThe other nodes ({}) are workers now. If `docker node ls` shows one as Down, run this on that node:\n\n    \
-             skep swarm reconnect {address}\n\nRemove the nodes that are lost with `docker node rm`, and add managers with \
+             skep swarm reconnect {address}\n\nIf one of them is lost, remove it with `docker node rm`. Add managers with \
              `docker node promote`.",
             names.join(", ")
         ));

@@ -156,3 +156,34 @@ fn no_task_starts_while_a_survivor_may_have_newer_data_or_without_a_backup() {
         assert!(world.state.tasks.values().all(|task| task.node_id != "n2"));
     }
 }
+
+#[test]
+fn no_backup_replaces_a_volume_whose_standby_survives() {
+    for manager in ["m1", "n1"] {
+        let mut world = super::volume_replication::world(|_| ());
+        let standby = world
+            .state
+            .volume_replications
+            .values()
+            .next()
+            .unwrap()
+            .to
+            .clone();
+        // The backups are newer than the recorded time of the standby.
+        world.now += 3600 * SECOND;
+        world.state.backup_repository = super::volume_backups::world().state.backup_repository;
+        let losses = losses(&world, &["n1"], |generation| generation);
+        restore(&mut world, manager, &losses);
+        assert!(world.state.nodes.contains_key("n1") && world.state.nodes.contains_key(&standby));
+        let is_kept = |record: &VolumeRecord| record.node_id == "n1" && record.has_unrecorded_backups;
+        assert_eq!(
+            world
+                .state
+                .volumes
+                .values()
+                .filter(|record| is_kept(record))
+                .count(),
+            2
+        );
+    }
+}

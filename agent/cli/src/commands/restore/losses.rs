@@ -6,16 +6,22 @@ use anyhow::{Context, bail, ensure};
 use prost::Message;
 use skep_client::prompt::prompt;
 use skep_model::recovery_requests::Losses;
+use skep_model::shell::quote;
 use skep_model::{BackupRef, NodeId, VolumeRecord};
 use skep_orchestrator::backup_file::Backup;
-use skep_orchestrator::restored_state::backup_to_restore;
+use skep_orchestrator::restored_state::{backup_to_restore, has_standby};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::swarm_summary::members;
+use skep_orchestrator::volume_data::local_volumes;
+use skep_orchestrator::volume_data::records::candidates::{node_reference, reference};
+use skep_orchestrator::volume_data::records::group::VolumeGroup;
 use skep_volume::api::requests::RepositoryConfig;
 use skep_volume::backups::swarm_state::volume_backups;
 
 use crate::commands::tables::table;
 use crate::commands::volume::backups::{for_volume, since};
+
+const EMPTY: &str = "tasks start without this data";
 
 /// Finds each volume's newest backup. The swarm keeps its own S3 key if that still works, because the one that a
 /// user restores with may allow more.
@@ -54,20 +60,55 @@ pub fn describe(backup: &Backup, losses: &Losses) -> String {
     for node in members(state) {
         let records = state.volumes.values().filter(|record| record.node_id == node.id);
         let mut volumes = Vec::from_iter(records.map(|record| {
+            let group = VolumeGroup::for_volume(state, record);
             let age = backup_to_restore(record, losses).map(|found| format!("{} old", since(found.at)));
-            (record.name.clone(), age.unwrap_or_else(|| "none".to_string()))
+            let text = match age.filter(|_| group.uses_backups(record)) {
+                age if group.is_unpinned() || !group.uses_backups(record) => {
+                    format!("{}; {EMPTY}", age.as_deref().unwrap_or("none"))
+                }
+                Some(age) => age,
+                None => "none; tasks wait".to_string(),
+            };
+            (record.name.clone(), text)
         }));
+        let pins = state.directory_pins.values().filter(|pin| pin.node_id == node.id);
+        let unsaved = pins.filter(|pin| local_volumes::record(state, &node.id, &pin.directory).is_none());
+        volumes.extend(unsaved.map(|pin| (pin.directory.clone(), format!("none; {EMPTY}"))));
         volumes.sort();
         volumes.resize(volumes.len().max(1), Default::default());
         for (volume, age) in volumes {
             rows.add_row([node_name(node).to_string(), node.address.clone(), volume, age]);
         }
     }
+    let is_locked = state
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| !cluster.unlock_key.is_empty());
+    let locked = match is_locked {
+        true => " A locked manager does not respond, although its tasks run: unlock it instead.",
+        false => "",
+    };
     format!(
-        "\n{rows}\n\nThis host replaces {}. A lost node's volumes get their newest backups. Without one, or if a surviving node has a standby copy, \
-         the tasks wait for your choice.",
+        "\n{rows}\n\nThis host replaces {}; name that node too if its disk is lost. A lost node's volumes get these backups, unless a surviving node has \
+         a standby copy. Make sure that the old managers and the lost nodes stay off.{locked}",
         state.name_of_node(&backup.node_id)
     )
+}
+
+/// Says how to continue with each volume of a lost node whose standby has survived.
+pub fn standby_steps(backup: &Backup, losses: &Losses) -> BTreeSet<String> {
+    let state = &backup.state;
+    let volumes = state.volumes.values();
+    let copied =
+        volumes.filter(|record| losses.nodes.contains(&record.node_id) && has_standby(state, record, losses));
+    let step = |record: &VolumeRecord| match record.node_id == backup.node_id {
+        true => format!("skep volume choose {} copy", quote(reference(state, record))),
+        false => {
+            let node = node_reference(state, &record.node_id);
+            format!("skep volume failover --from {node} && docker node rm {node}")
+        }
+    };
+    copied.map(|record| step(record)).collect()
 }
 
 /// Returns the nodes in `answer`, and prompts for it if it is absent.
