@@ -12,6 +12,9 @@ use crate::trusted_roots::digest;
 use crate::volume_data::records::lookup;
 use crate::volume_data::records::placement::DataPlacement;
 
+/// `{}` in base64. The docker CLI sends it for a registry at which its user is not logged in.
+const EMPTY_LOGIN: &str = "e30=";
+
 /// Identifies an image in [`SpareImages`].
 pub fn hash(image: &str) -> u64 {
     let digest = digest(image);
@@ -109,11 +112,8 @@ fn active_tasks<'a>(state: &'a ClusterState, service: &Service) -> impl Iterator
 
 /// The login of a spec whose image comes from a registry.
 fn login(spec: &TaskSpec) -> Option<&String> {
-    let container = &spec.container;
-    container
-        .registry_auth
-        .as_ref()
-        .filter(|_| container.local_image.is_none())
+    let auth = spec.container.registry_auth.as_ref();
+    auth.filter(|auth| *auth != EMPTY_LOGIN && spec.container.local_image.is_none())
 }
 
 /// Returns the spare copies of each node that has some.

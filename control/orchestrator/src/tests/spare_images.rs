@@ -66,6 +66,12 @@ fn only_a_service_with_a_login_that_could_move_gets_a_copy() {
             "no login",
             swarm(new(), &[], |spec| spec.task.container.registry_auth = None),
         ),
+        (
+            "empty login",
+            swarm(new(), &[], |spec| {
+                spec.task.container.registry_auth = Some("e30=".into())
+            }),
+        ),
         ("one node", swarm(new(), &[], constrain("node.hostname==n2"))),
         ("no node", swarm(new(), &[], constrain("node.labels.gpu==1"))),
         ("data without a backup", swarm(new(), &["data"], |_| ())),
