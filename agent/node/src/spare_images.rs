@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_docker::engine::EngineError;
-use skep_docker::engine::image_pull::{is_login_refused, is_pinned};
+use skep_docker::engine::image_pull::is_login_refused;
 use skep_host::error_format::chain;
+use skep_model::image_name::is_pinned;
 use skep_model::{SpareImageAssignment, SpareImages};
 use skep_orchestrator::spare_images::hash;
 use tokio::time::{Instant, timeout_at};

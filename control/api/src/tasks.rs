@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use skep_model::api::containers::ContainerInfo;
+use skep_model::image_name;
 use skep_model::{StringEnum, Task, TaskState};
 use skep_orchestrator::state::{By, ClusterState, has_ended, node_name, task_name};
 use skep_orchestrator::task_diff;
@@ -102,14 +103,10 @@ pub async fn containers(api: &Api, query: &Query) -> ApiResult {
 }
 
 fn container_row(state: &ClusterState, task: &Task) -> ContainerInfo {
-    let image = task.spec.container.image.as_str();
     ContainerInfo {
         id: task_container_id(task).to_string(),
         name: task_name(task),
-        image: image
-            .split_once('@')
-            .map_or(image, |(image, _)| image)
-            .to_string(),
+        image: image_name::without_digest(&task.spec.container.image).to_string(),
         node: state
             .nodes
             .get(&task.node_id)

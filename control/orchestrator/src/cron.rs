@@ -136,8 +136,6 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
 
 /// Whether the service runs the swarm-cronjob image and is not scaled to zero.
 pub fn is_swarm_cronjob(spec: &ServiceSpec) -> bool {
-    let image = spec.task.container.image.split('@').next().unwrap_or_default();
-    let name = image.rsplit('/').next().unwrap_or_default();
     let is_off = matches!(&spec.mode, Some(ServiceMode::Replicated(mode)) if mode.replicas == Some(0));
-    name.split(':').next() == Some("swarm-cronjob") && !is_off
+    image_name::base_name(&spec.task.container.image) == "swarm-cronjob" && !is_off
 }

@@ -20,9 +20,7 @@ pub const FETCH_FAILED: &str = "cannot fetch the local image";
 
 /// Builds the [`LocalImage::reference`] for a tag. `digest` is hexadecimal.
 pub fn reference(tag: &str, digest: &str) -> String {
-    let last = tag.rsplit('/').next().unwrap_or(tag);
-    let name = last.split(':').next().unwrap_or(last);
-    format!("{PREFIX}{name}:{digest}")
+    format!("{PREFIX}{}:{digest}", image_name::base_name(tag))
 }
 
 /// Returns the digest in a [`LocalImage::reference`], or `None` for any other name.

@@ -3,6 +3,7 @@
 use skep_client::output::Format;
 use skep_model::StringEnum;
 use skep_model::api::containers::ContainerInfo;
+use skep_model::image_name;
 
 use super::json;
 use super::service_lookup::fetch_containers;
@@ -45,10 +46,7 @@ fn table(containers: Vec<ContainerInfo>) -> String {
         let node = row.node.as_deref().unwrap_or_default();
         let since = tables::relative_time(&row.since);
         // The digest alone would take 72 columns.
-        let image = row
-            .image
-            .split_once('@')
-            .map_or(row.image.as_str(), |(name, _)| name);
+        let image = image_name::without_digest(&row.image);
         [id, name, node, row.state.as_str(), &since, image].map(String::from)
     });
     let rendered = tables::render_table(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);

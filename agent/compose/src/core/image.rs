@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use skep_model::image_name;
 use skep_model::{Platform, ServiceSpec};
 
 use super::desired_stack::IMAGE_LABEL;
@@ -37,16 +38,7 @@ struct ImagePlatform {
 
 /// Returns the name that the docker CLI sends: with a tag, and without the name of Docker Hub.
 pub fn normalize(image: &str) -> String {
-    let on_hub = image
-        .strip_prefix("docker.io/")
-        .or(image.strip_prefix("index.docker.io/"));
-    let image = on_hub.unwrap_or(image);
-    let official = image.strip_prefix("library/").filter(|name| !name.contains('/'));
-    let image = official.unwrap_or(image);
-    match image.rsplit('/').next().is_some_and(|name| name.contains(':')) {
-        true => image.to_string(),
-        false => format!("{image}:latest"),
-    }
+    image_name::with_tag(image_name::short(image))
 }
 
 /// Returns whether the Compose file names the same image as the existing service. If so, copies that

@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skep_model::image_name;
 
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
 const REPLICAS: &str = "/Mode/Replicated/Replicas";
@@ -137,21 +138,7 @@ fn repository(spec: &Value) -> Option<&str> {
     if image.starts_with("sha256:") {
         return Some(image);
     }
-    let name = image.split_once('@').map_or(image, |(name, _)| name);
-    let name = match name.rsplit_once(':') {
-        Some((name, tag)) if !tag.contains('/') => name,
-        _ => name,
-    };
-    // Keep the prefix `docker.io/` if the rest looks like a registry's address. `docker.io/example.com/x` is
-    // on Docker Hub, but `example.com/x` is on another registry.
-    let is_registry = |first: &str| {
-        first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase)
-    };
-    let on_hub = name.strip_prefix("docker.io/");
-    let on_hub = on_hub.filter(|rest| !rest.split_once('/').is_some_and(|(first, _)| is_registry(first)));
-    let name = on_hub.unwrap_or(name);
-    let official = name.strip_prefix("library/").filter(|rest| !rest.contains('/'));
-    Some(official.unwrap_or(name))
+    Some(image_name::repository(image))
 }
 
 fn without(spec: &Value, pointers: &[&str]) -> Value {

@@ -16,6 +16,7 @@ use futures_util::StreamExt;
 use http::HeaderValue;
 use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
+use skep_model::image_name::with_tag;
 
 use super::image_origin::{Origin, origin};
 use super::image_removal::tags;
@@ -42,11 +43,6 @@ pub fn is_login_refused(error: &EngineError) -> bool {
     };
     let message = message.to_lowercase();
     SIGNS.iter().any(|sign| message.contains(sign))
-}
-
-/// Whether the name identifies the image's content, by digest or image id.
-pub fn is_pinned(image: &str) -> bool {
-    image.contains('@') || image.starts_with("sha256:")
 }
 
 impl Engine {
@@ -148,14 +144,18 @@ impl Engine {
         match own.context("the credential helper does not respond").flatten() {
             Ok(Some(own)) => call(Some(own)).await,
             Ok(None) => result,
-            Err(error) => {
-                tracing::warn!(
-                    image,
-                    error = format!("{error:#}"),
-                    "read this node's registry login"
-                );
-                result
-            }
+            Err(cause) => result.map_err(|mut error| {
+                if let EngineError::Refused { message, .. } = &mut error {
+                    // A helper's output may have secrets, so only the log gets it.
+                    tracing::warn!(
+                        image,
+                        error = format!("{cause:#}"),
+                        "read this node's registry login"
+                    );
+                    *message += &format!("; and this node's own login failed: {cause}");
+                }
+                error
+            }),
         }
     }
 
@@ -201,16 +201,6 @@ impl Engine {
     }
 }
 
-/// Appends `:latest` to a name without a tag or digest. The Engine would otherwise pull every tag.
-pub fn with_tag(image: &str) -> String {
-    let last = image.rsplit('/').next().unwrap_or(image);
-    if last.contains(':') || last.contains('@') {
-        image.to_string()
-    } else {
-        format!("{image}:latest")
-    }
-}
-
 /// Returns an `X-Registry-Auth` header in base64url. Clients use either base64 alphabet. An invalid header is treated
 /// as no credentials, so that the registry reports what it requires.
 fn login_header(header: &str) -> Option<HeaderValue> {
@@ -224,21 +214,6 @@ fn login_header(header: &str) -> Option<HeaderValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn untagged_image_defaults_to_latest() {
-        assert_eq!(with_tag("busybox"), "busybox:latest");
-        assert_eq!(with_tag("reg:5000/shop/web"), "reg:5000/shop/web:latest");
-        assert_eq!(with_tag("reg:5000/shop/web:2"), "reg:5000/shop/web:2");
-        assert_eq!(with_tag("web@sha256:00"), "web@sha256:00");
-    }
-
-    #[test]
-    fn tagged_image_is_not_pinned() {
-        let digest = format!("sha256:{:064}", 1);
-        assert!(is_pinned(&digest) && is_pinned(&format!("web:1@{digest}")));
-        assert!(!is_pinned("web") && !is_pinned("reg:5000/web:1"));
-    }
 
     #[test]
     fn auth_header_accepts_both_base64_alphabets() {

@@ -14,6 +14,7 @@ use skep_docker::engine::backup_support::service_id;
 use skep_docker::engine::create::CreateParams;
 use skep_docker::engine::{EngineError, nested_volumes};
 use skep_model::VolumeJobId;
+use skep_model::image_name;
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::backups::{VolumeDir, Work};
 use tokio::time::{Instant, sleep};
@@ -75,7 +76,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
         let image = task
             .config
             .as_ref()
-            .and_then(|config| config.image.as_ref()?.split('@').next())
+            .and_then(|config| config.image.as_deref().map(image_name::without_digest))
             .unwrap_or_default()
             .to_string();
         job.report_step(&format!("starting {image} on the backup"));

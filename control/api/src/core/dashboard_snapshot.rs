@@ -196,7 +196,7 @@ fn service(
     dashboard_events::Service {
         name: spec.name.clone(),
         stack: spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
-        image: bare_image(&spec.task.container.image).to_string(),
+        image: image_name::without_digest(&spec.task.container.image).to_string(),
         mode: mode(service),
         version: service.user_version,
         desired,
@@ -271,11 +271,6 @@ fn update_progress(
     }
 }
 
-/// Strips the digest from an image reference.
-fn bare_image(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(image, _)| image)
-}
-
 /// Returns the tasks that the dashboard shows: all that have not ended, and the newest ended task of each
 /// slot.
 fn visible_tasks(state: &ClusterState) -> Vec<&Arc<Task>> {
@@ -308,7 +303,7 @@ fn task(state: &ClusterState, task: &Task) -> dashboard_events::Task {
         desired_state: task.desired_state().as_str(),
         since: to_millis(task.status.timestamp),
         message: public_error(task),
-        image: bare_image(&task.spec.container.image).to_string(),
+        image: image_name::without_digest(&task.spec.container.image).to_string(),
     }
 }
 

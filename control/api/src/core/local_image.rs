@@ -2,6 +2,7 @@
 //! between this manager's build and the image that the service already has.
 
 use serde_json::Value;
+use skep_model::image_name;
 use skep_model::{InvalidValue, LocalImage, NodeId, Service, ServiceSpec, Timestamp, invalid};
 use skep_orchestrator::local_image::{LABEL, PREFIX, reference};
 use skep_orchestrator::{labels, service_defaults};
@@ -43,8 +44,8 @@ pub fn previous<'a>(spec: &ServiceSpec, old: Option<&'a Service>) -> Option<&'a 
 pub fn was_pulled(spec: &ServiceSpec, old: Option<&Service>) -> bool {
     old.is_some_and(|old| {
         let container = &old.spec.task.container;
-        let tag = container.image.split('@').next();
-        container.local_image.is_none() && tag == Some(spec.task.container.image.as_str())
+        container.local_image.is_none()
+            && image_name::without_digest(&container.image) == spec.task.container.image
     })
 }
 
@@ -61,13 +62,15 @@ pub fn source(spec: &ServiceSpec, origin: Origin, old: Option<&Service>) -> Resu
     if same.is_some_and(|old| keeps_image(spec, origin, old)) {
         return Ok(Source::Unchanged);
     }
-    let is_tag = !name.is_empty() && !name.contains('@') && !name.starts_with("sha256:");
+    let is_tag = !name.is_empty() && !image_name::is_pinned(name);
     match label {
         Some(true) if is_tag => Ok(Source::Local),
         Some(true) => Err(invalid!(
             "{LABEL}=true needs a tag, but the image is {name:?}: if Docker added the digest, use --no-resolve-image or --resolve-image never"
         )),
-        None if is_tag && !names_registry(name) && !name.starts_with("skep-builtin:") => Ok(Source::Detect),
+        None if is_tag && image_name::registry(name).is_none() && !name.starts_with("skep-builtin:") => {
+            Ok(Source::Detect)
+        }
         _ => Ok(Source::Registry),
     }
 }
@@ -96,12 +99,6 @@ fn keeps_image(spec: &ServiceSpec, origin: Origin, old: &Service) -> bool {
     let is_other_edit = origin == Origin::Edit || (origin == Origin::Update && new != stored);
     (is_other_edit && new.task.force_update == stored.task.force_update)
         || (is_imported && new.task == stored.task)
-}
-
-/// Whether the name starts with a host (distribution/reference `splitDockerDomain`).
-fn names_registry(name: &str) -> bool {
-    name.split_once('/')
-        .is_some_and(|(first, _)| first.contains(['.', ':']) || first == "localhost")
 }
 
 /// Whether an inspected image may have been built on this node. Returns false for an image from

@@ -75,9 +75,7 @@ pub fn is_cluster(spec: &ServiceSpec) -> bool {
 
 fn software_of(spec: &ServiceSpec) -> Option<Software> {
     let container = &spec.task.container;
-    let path = container.image.split('@').next().unwrap_or_default();
-    let name = path.rsplit('/').next().unwrap_or_default();
-    let name = name.split(':').next().unwrap_or_default();
+    let name = image_name::base_name(&container.image);
     let has_option = |option: &str| {
         let mut arguments = container
             .command

@@ -1,11 +1,12 @@
 //! Tells whether two services run the same image, whatever its version.
 
-/// The image's name without its tag, its digest and Docker Hub's default prefixes.
+use skep_model::image_name::without_version;
+
+/// The image's name without its tag, its digest and Docker Hub's default prefixes. Pins store the result, so it
+/// differs from [`skep_model::image_name::repository`] for rare names.
 pub fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    let untagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-    let name = untagged.map_or(name, |(name, _)| name);
-    name.trim_start_matches("docker.io/")
+    without_version(image)
+        .trim_start_matches("docker.io/")
         .trim_start_matches("library/")
 }
 

@@ -3,6 +3,7 @@
 
 use skep_client::docker_api::Service;
 use skep_model::ContainerSpec;
+use skep_model::image_name;
 use skep_orchestrator::gateway::is_enabled;
 
 /// A running Traefik decides, if its arguments or variables have its settings. Otherwise `traefik.enable=true` on
@@ -21,8 +22,9 @@ pub fn is_strict_by_default(services: &[Service]) -> bool {
 /// Returns `None` if the container is no Traefik that reads labels, or if a file may have its settings. Traefik
 /// prefers such a file to its arguments.
 fn exposes_by_default(container: &ContainerSpec) -> Option<bool> {
-    let mut name = container.image.rsplit('/').next()?.split([':', '@']);
-    name.next().filter(|name| *name == "traefik")?;
+    if image_name::base_name(&container.image) != "traefik" {
+        return None;
+    }
     let words = container
         .command
         .iter()

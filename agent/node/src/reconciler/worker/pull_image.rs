@@ -3,9 +3,9 @@
 
 use skep_docker::engine::image_origin::Origin;
 use skep_docker::engine::shared_pulls::{Purpose, REFRESH_IDLE_TIMEOUT};
-use skep_docker::engine::{EngineError, builtin_images, image_pull};
+use skep_docker::engine::{EngineError, builtin_images};
 use skep_host::error_format::chain;
-use skep_model::{ErrorReason, NodeId, TaskAssignment};
+use skep_model::{ErrorReason, NodeId, TaskAssignment, image_name};
 use tokio::time::Instant;
 
 use super::{Outcome, Worker, reject_or_retry, rejected_for, retry};
@@ -22,7 +22,7 @@ impl Worker {
             .await
             .map_err(reject_or_retry)?;
         let present = origin.is_some();
-        if present && (spec.local_image.is_some() || image_pull::is_pinned(&spec.image)) {
+        if present && (spec.local_image.is_some() || image_name::is_pinned(&spec.image)) {
             return Ok(None);
         }
         if let Some(local) = &spec.local_image {
@@ -59,7 +59,7 @@ impl Worker {
             pulled = self.pulls.pull(&engine, &spec.image, auth, purpose) => pulled,
             () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
         };
-        let name = image_pull::with_tag(&spec.image);
+        let name = image_name::with_tag(&spec.image);
         // An image that was built or loaded here may be in a registry too. If it is not, the pull is refused at
         // once. On an offline host, a short name is the only sign.
         let is_in_no_registry = |error: &EngineError| {
