@@ -101,6 +101,14 @@ impl EngineError {
     }
 }
 
+/// The parts of `/info` that say where images and logs go.
+#[derive(Debug, Default)]
+struct Defaults {
+    log_driver: String,
+    /// Whether images are in the store of the host's containerd, which is outside of the data root.
+    uses_host_containerd: bool,
+}
+
 /// A Docker Engine client. Connects for each call, because the Engine may restart.
 #[derive(Clone, Debug)]
 pub struct Engine {
@@ -114,7 +122,7 @@ pub struct Engine {
     /// The databases of the inspected containers, by container id. Finding them can take several calls.
     databases: Arc<Mutex<BTreeMap<String, Vec<Database>>>>,
     /// As of the last [`Engine::info`].
-    defaults: Arc<Mutex<info::Defaults>>,
+    defaults: Arc<Mutex<Defaults>>,
     /// The ledger in which pulls are recorded.
     pulled: Option<Arc<PulledImages>>,
     /// Whether a refused pull is repeated with this user's `docker login`.

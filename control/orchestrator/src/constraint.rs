@@ -187,6 +187,19 @@ pub fn normalize_arch(arch: &str) -> &str {
     }
 }
 
+/// Whether the node matches any of the platforms. An empty field or an empty list matches everything.
+pub fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
+    let node_platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
+    platforms.is_empty()
+        || node_platform.is_some_and(|node_platform| {
+            platforms.iter().any(|p| {
+                let arch = normalize_arch(&p.architecture);
+                (arch.is_empty() || arch == normalize_arch(&node_platform.architecture))
+                    && (p.os.is_empty() || p.os == node_platform.os)
+            })
+        })
+}
+
 /// Whether the node has this architecture, as registries name it.
 pub fn has_architecture(node: &Node, architecture: &str) -> bool {
     let platform = node.description.as_ref().and_then(|d| d.platform.as_ref());

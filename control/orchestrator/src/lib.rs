@@ -84,7 +84,5 @@ pub mod update_settings;
 pub mod volume;
 pub mod volume_data;
 
-pub use scheduler::filter::fits_platform;
-
 #[cfg(test)]
 mod tests;

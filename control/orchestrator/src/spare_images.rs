@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
-use crate::constraint::{self, Constraint};
-use crate::scheduler::filter::fits_platform;
+use crate::constraint::{self, Constraint, fits_platform};
 use crate::state::{By, ClusterState, has_ended, is_assigned, is_job, should_run};
 use crate::trusted_roots::digest;
 use crate::volume_data::records::lookup;

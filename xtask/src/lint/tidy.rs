@@ -57,6 +57,7 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "agent/network/src/io/kept_sockets.rs",
     "agent/volume/src/local/unmounted_disks.rs",
     "ingress/failover/src/io/thread_priority.rs",
+    "ingress/failover/src/io/timer.rs",
     "tests/fuzz/src/coverage.rs",
     "tests/fuzz/src/memory.rs",
     "tests/sim-kernel/src/lib.rs",

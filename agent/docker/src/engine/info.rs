@@ -12,7 +12,7 @@ use skep_host::error_format::chain;
 use skep_host::io::dockerd;
 use skep_model::{GenericResource, NodeDescription, Platform};
 
-use super::{DRIVER, Engine, EngineError, PLUGIN_TIMEOUT, with_timeout};
+use super::{DRIVER, Defaults, Engine, EngineError, PLUGIN_TIMEOUT, with_timeout};
 use crate::core::engine_version;
 use crate::core::userns_remap::UsernsRemap;
 
@@ -30,14 +30,6 @@ pub struct EngineInfo {
     /// The Engine writes its firewall rules with nftables instead of iptables.
     pub uses_nftables: bool,
     pub description: NodeDescription,
-}
-
-/// The parts of `/info` that say where images and logs go.
-#[derive(Debug, Default)]
-pub(super) struct Defaults {
-    log_driver: String,
-    /// Whether images are in the store of the host's containerd, which is outside of the data root.
-    uses_host_containerd: bool,
 }
 
 impl Engine {

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::fits_platform;
+use skep_orchestrator::constraint::fits_platform;
 use skep_orchestrator::state::{is_job, replicas_of};
 
 use super::service_requirements::{is_global, meets_constraints};

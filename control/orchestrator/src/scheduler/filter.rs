@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::node_info::{NodeInfo, reserved, reserved_generic};
-use crate::constraint::{self, Constraint};
+use crate::constraint::{self, Constraint, fits_platform};
 use crate::host_ports::host_ports;
 use crate::network::connectivity;
 use crate::spare_images::Copies;
@@ -363,19 +363,6 @@ fn has_plugins(node: &Node, task: &Task) -> bool {
     let log = log.map_or("", |d| &d.name);
     volumes.all(|driver| driver.is_empty() || driver == "local" || has("Volume/", driver))
         && (log.is_empty() || log == "none" || has("Log/", log))
-}
-
-/// Whether the node matches any of the platforms. An empty field or an empty list matches everything.
-pub fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
-    let node_platform = node.description.as_ref().and_then(|d| d.platform.as_ref());
-    platforms.is_empty()
-        || node_platform.is_some_and(|node_platform| {
-            platforms.iter().any(|p| {
-                let arch = constraint::normalize_arch(&p.architecture);
-                (arch.is_empty() || arch == constraint::normalize_arch(&node_platform.architecture))
-                    && (p.os.is_empty() || p.os == node_platform.os)
-            })
-        })
 }
 
 #[cfg(test)]
