@@ -42,7 +42,7 @@ fn the_site_returns_after_a_lost_quorum(machines: &Machines) -> Result<()> {
 
 fn the_site_returns_after_a_restore(machines: &Machines) -> Result<()> {
     let host = machines.machine(1);
-    run(host, first_block(BACKUP, "# Back up and restore the swarm\n")?)?;
+    run(host, first_block(BACKUP, "## Back up to a file\n")?)?;
     run(host, "skep backup --show-key >key")?;
     lose_all_but_the_first(machines)?;
     // The host forgets the swarm, and stands in for a new host.
