@@ -384,15 +384,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn state_of_a_development_build_is_refused_and_left_untouched() {
-        let worker = (0, "SdLRKG77bNefAE5VkSpF5HKcug/wj+vsg5+J65NHCMc=");
-        let manager = (2, "4W2IwNFxzlwIdxSzjxjOhgISw/fButxFzs4lscT8L8k=");
+    async fn state_of_a_later_format_is_refused_and_left_untouched() {
+        let worker = (0, "SFRzOOBsV8nRH5LoSFlIfKnk/WU0KcAVRno2hPcdYnA=");
+        let manager = (2, "7pQ7crFf/xyZsyTzEYYukVRKJnqfVTIeslNg9U/WVGE=");
         for (raft_id, sha256) in [worker, manager] {
             let directory = tempfile::tempdir().unwrap();
             let options = options_in(directory.path());
             let file = options.state_dir.join("node.json");
             let content = serde_json::json!({
-                "raft_id": raft_id, "listen": "0.0.0.0:2377", "advertise": "10.0.0.2:2377",
+                "format": 2, "raft_id": raft_id, "listen": "0.0.0.0:2377", "advertise": "10.0.0.2:2377",
                 "managers": ["10.0.0.1:2377"], "sha256": sha256,
             });
             std::fs::create_dir(&options.state_dir).unwrap();
