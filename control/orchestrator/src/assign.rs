@@ -32,7 +32,7 @@ use crate::network::{
 };
 use crate::task_diff::is_up_to_date;
 use crate::volume::{backups, moves, replication};
-use crate::volume_data::local_volumes::{self, is_live};
+use crate::volume_data::local_volumes;
 use crate::volume_data::records;
 use crate::{
     authorization, cleanup, floating_ip, gateway, metrics_settings, secret_config, spare_images,

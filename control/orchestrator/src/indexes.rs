@@ -9,8 +9,7 @@ use crate::gateway::{self, name_bindings};
 use crate::indexed_table::{By, Indexed, pair};
 use crate::network::policy;
 use crate::placement_labels;
-use crate::state::{has_ended, networks_of, should_run};
-use crate::volume_data::local_volumes::is_live;
+use crate::state::{has_ended, is_live, networks_of, should_run};
 
 type Key<'a> = (By, Cow<'a, str>);
 

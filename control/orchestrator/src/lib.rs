@@ -8,8 +8,7 @@
 //! 3. [`plan`] creates, schedules, updates, restarts and removes tasks.
 //! 4. [`assign`] selects the assignments of each node.
 //!
-//! The rules of individual features are in [`network`], [`gateway`], [`volume`] and [`cron`].
-//! [`conditions`] says whether each object works, and [`explain`] says why a task waits or failed.
+//! The other modules serve these steps, or are additions. They are grouped below.
 //!
 //! # Invariants
 //!
@@ -21,68 +20,86 @@
 //! - A task waits for a volume only if it is pinned to it. Pins are stored in the volume's record, so they
 //!   outlast tasks and services.
 
-pub mod abandoned_joins;
-mod address_quarantine;
+// The four steps.
 mod apply;
 pub mod assign;
-pub mod authorization;
-pub mod backup_file;
 pub mod check;
-pub mod cleanup;
-pub mod clock_skew;
-pub mod conditions;
-pub mod constraint;
-pub mod crash_loop;
-pub mod cron;
-pub mod cron_schedule;
-pub mod dashboard_settings;
-pub mod deployment_label;
-pub mod describe_change;
-pub mod duration_format;
+pub mod plan;
+
+// The state, and how it is stored.
+mod address_quarantine;
 pub mod errors;
-pub mod explain;
 pub mod feature_level;
-pub mod floating_ip;
-pub mod gateway;
-mod generic_resources;
-pub mod health_check_errors;
-mod host_ports;
-pub mod imported_services;
 pub mod indexed_table;
 mod indexes;
 pub mod ipam;
-pub mod kept_tasks;
-pub mod labels;
-pub mod lifecycle;
-pub mod local_image;
-pub mod metrics_settings;
-pub mod network;
-pub mod out_of_memory;
-pub mod placement_labels;
-pub mod plan;
-pub mod public_errors;
 mod response_cache;
-pub mod restore_warning;
-pub mod restored_state;
-mod scheduler;
-pub mod secret_config;
-pub mod service_defaults;
 mod shared_map;
 pub mod size_limits;
 pub mod snapshot;
-pub mod spare_images;
 pub mod state;
 mod subnet_cache;
-pub mod swarm_backup;
-pub mod swarm_summary;
-pub mod task_diff;
+
+// The scheduler.
+pub mod constraint;
+mod generic_resources;
+mod host_ports;
+pub mod placement_labels;
+mod scheduler;
 pub mod task_failures;
-pub mod tied_tasks;
+
+// The rules of services, networks and nodes.
+pub mod abandoned_joins;
+pub mod authorization;
+pub mod clock_skew;
+pub mod labels;
+pub mod lifecycle;
+pub mod network;
+pub mod secret_config;
+pub mod service_defaults;
+pub mod task_diff;
 pub mod trusted_roots;
-pub mod unmigrated_nodes;
 pub mod update_settings;
+
+// Addition: data. The scheduler reaches it only through `data_rules`.
+mod data_rules;
+pub mod kept_tasks;
+pub mod tied_tasks;
 pub mod volume;
 pub mod volume_data;
+
+// Addition: backups of the swarm.
+pub mod backup_file;
+pub mod restore_warning;
+pub mod restored_state;
+pub mod swarm_backup;
+
+// Addition: migration from Docker Swarm.
+pub mod imported_services;
+pub mod unmigrated_nodes;
+
+// Additions: traffic from outside, images, schedules and stacks.
+pub mod cleanup;
+pub mod cron;
+pub mod cron_schedule;
+pub mod deployment_label;
+pub mod floating_ip;
+pub mod gateway;
+pub mod local_image;
+pub mod spare_images;
+
+// Addition: diagnosis. It reads the state, and changes nothing.
+pub mod conditions;
+pub mod crash_loop;
+pub mod dashboard_settings;
+pub mod describe_change;
+pub mod duration_format;
+pub mod explain;
+pub mod health_check_errors;
+pub mod metrics_settings;
+pub mod out_of_memory;
+pub mod public_errors;
+pub mod swarm_summary;
 
 #[cfg(test)]
 mod tests;

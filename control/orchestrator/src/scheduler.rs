@@ -1,5 +1,5 @@
 //! Decides which node can take a task, and which of those nodes is best. `plan/schedule.rs` applies that to
-//! the pending tasks.
+//! the pending tasks. All that the scheduler knows about volumes comes from `data_rules.rs`.
 
 pub(crate) mod claims;
 pub(crate) mod decision_tree;
@@ -7,4 +7,3 @@ pub(crate) mod explain;
 pub(crate) mod filter;
 pub(crate) mod node_info;
 pub(crate) mod node_loads;
-pub(crate) mod pinned;

@@ -302,6 +302,11 @@ pub fn occupies_slot(task: &Task) -> bool {
     should_run(task) && !is_completed(task)
 }
 
+/// Whether the task's container may exist on its node, and may run there.
+pub fn is_live(task: &Task) -> bool {
+    is_assigned(task) && !has_ended(task)
+}
+
 /// Whether the task has ended, which means that its observed state is past RUNNING.
 pub fn has_ended(task: &Task) -> bool {
     observed_state(task) > TaskState::Running

@@ -7,6 +7,7 @@ pub mod clusters;
 pub mod directory_pins;
 pub mod image_name;
 pub mod local_volumes;
+pub(crate) mod pin_advice;
 pub mod predecessors;
 pub mod records;
 pub mod replication_labels;

@@ -12,7 +12,7 @@ use skep_model::*;
 use super::context::ApplyResult;
 use crate::constraint;
 use crate::errors::{failed_precondition, invalid, not_found};
-use crate::state::{By, ClusterState, node_name, replicas_of, should_run};
+use crate::state::{By, ClusterState, is_live, node_name, replicas_of, should_run};
 use crate::volume_data::directory_pins::{self, Directory};
 use crate::volume_data::image_name::repository;
 use crate::volume_data::{affinity, local_volumes};
@@ -48,7 +48,7 @@ pub fn sync_service(state: &mut ClusterState, service: &Service) {
         remove(state, ids);
     } else if mounts.any(|mount| directory_pins::written_path(mount, state.level()).is_some()) {
         let tasks = state.tasks.by(By::Service, &service.id);
-        let live = tasks.filter(|task| local_volumes::is_live(task));
+        let live = tasks.filter(|task| is_live(task));
         for node_id in BTreeSet::from_iter(live.map(|task| task.node_id.clone())) {
             sync_node(state, &node_id);
         }
@@ -58,8 +58,7 @@ pub fn sync_service(state: &mut ClusterState, service: &Service) {
 fn sync_database(state: &mut ClusterState, node: &Node, database: &DatabaseMount) {
     // A task that is about to leave the node must not take its pin back.
     let task = state.tasks.get(&database.task_id);
-    let task =
-        task.filter(|task| task.node_id == node.id && should_run(task) && local_volumes::is_live(task));
+    let task = task.filter(|task| task.node_id == node.id && should_run(task) && is_live(task));
     let Some(task) = task.cloned() else { return };
     let service = state.services.get(&task.service_id);
     let service = service.filter(|service| {

@@ -16,7 +16,6 @@ use super::node_view::{NetworkAssignments, NodeAssignments, View};
 use super::peers::{Peer, Peers};
 use crate::shared_map::{Key, SharedMap};
 use crate::state::*;
-use crate::volume_data::local_volumes::is_live;
 use crate::{assign, gateway, spare_images};
 
 #[derive(Default)]

@@ -4,7 +4,6 @@
 use skep_model::*;
 
 use crate::state::*;
-use crate::volume_data::local_volumes::is_live;
 
 /// Whether the task may start beside the old task of its slot, and has not done so yet.
 pub fn may_overlap(state: &ClusterState, task: &Task) -> bool {

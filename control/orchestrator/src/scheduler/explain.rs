@@ -6,12 +6,11 @@ use skep_model::*;
 
 use super::filter::{Filter, TaskFilters};
 use super::node_info::{NodeInfo, node_infos, reserved, reserved_generic};
-use super::pinned;
 use crate::constraint;
+use crate::data_rules::{self, DataRules};
 use crate::host_ports::host_ports;
 use crate::state::*;
 use crate::task_failures::FailureTracker;
-use crate::volume_data::records::placement::DataPlacement;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NodeExplanation {
@@ -55,12 +54,14 @@ pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<N
                 Some(pin) => vec![pinned_elsewhere(state, task, &filters, pin)],
                 None => filters
                     .failed_filters(info)
-                    .map(|filter| match filters.pinned_volume() {
-                        Some(record) if matches!(filter, Filter::Ready | Filter::Resources) => reason(
-                            explain_filter(state, task, info, filter).text,
-                            pinned::choices(state, task, record, info.node, filter),
-                        ),
-                        _ => explain_filter(state, task, info, filter),
+                    .map(|filter| {
+                        let mut reason = explain_filter(state, task, info, filter);
+                        if matches!(filter, Filter::Ready | Filter::Resources)
+                            && let Some(choices) = filters.data.pin_choices(info.node, &filter.obstacle())
+                        {
+                            reason.remedy = choices;
+                        }
+                        reason
                     })
                     .collect(),
             },
@@ -72,21 +73,17 @@ pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<N
 
 fn pinned_elsewhere(state: &ClusterState, task: &Task, filters: &TaskFilters, pin: &NodeId) -> Reason {
     let name = state.name_of_node(pin);
-    if let Some(directory) = filters.pinned_directory() {
-        let (path, name) = (&directory.pin.directory, node_name(directory.node));
-        let text = format!("the database in directory {path} is on {name}");
-        return reason(text, pinned::directory_choices(state, directory));
-    }
-    match filters.pinned_volume().zip(state.nodes.get(pin)) {
-        Some((record, node)) => reason(
-            format!("volume {} is on {name}", record.name),
-            pinned::choices(state, task, record, node, Filter::Ready),
-        ),
+    match state
+        .nodes
+        .get(pin)
+        .and_then(|node| filters.data.describe_pin(node))
+    {
+        Some((text, remedy)) => reason(text, remedy),
         None => reason(
             format!("the task must first start on {name}, where it ran in Docker Swarm"),
             format!(
                 "let the task run on {name}, and see whether it is available: docker node ls; or {}",
-                pinned::give_up_advice(&task.service.name)
+                data_rules::give_up_advice(&task.service.name)
             ),
         ),
     }
@@ -146,18 +143,12 @@ pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter
                 ),
             )
         }
-        Filter::Move => {
-            let data = DataPlacement::for_task(state, task);
-            let exclusion = data
-                .exclusions
-                .into_iter()
-                .find(|exclusion| exclusion.node_id == node.id);
-            match data.blocked {
-                Some(text) => reason(text, "skep status"),
-                None => reason(
-                    exclusion.map(|exclusion| exclusion.reason).unwrap_or_default(),
-                    "skep volume ls",
-                ),
+        Filter::Data => {
+            let data = DataRules::for_task(state, task, None);
+            let text = data.wait_on(&node.id).map_or("", |wait| &wait.text);
+            match data.wait() {
+                Some(_) => reason(text, "skep status"),
+                None => reason(text, "skep volume ls"),
             }
         }
         Filter::Import => reason("the task ran on another node in Docker Swarm", ""),

@@ -1,5 +1,5 @@
 //! Decides whether a node can take a task. The filters check connectivity, resources, plugins, platform, host
-//! ports, constraints, `--replicas-max-per-node` and local volumes. If no node passes, this file builds the
+//! ports, constraints, `--replicas-max-per-node` and the task's data. If no node passes, this file builds the
 //! error "no suitable node" with short reasons such as "insufficient resources". `explain.rs` gives longer
 //! explanations for each node.
 //!
@@ -12,15 +12,12 @@ use skep_model::*;
 
 use super::node_info::{NodeInfo, reserved, reserved_generic};
 use crate::constraint::{self, Constraint, fits_platform};
+use crate::data_rules::{DataRules, Obstacle};
 use crate::host_ports::host_ports;
 use crate::network::connectivity;
 use crate::spare_images::Copies;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
-use crate::volume_data::directory_pins::PinnedDirectory;
-use crate::volume_data::local_volumes;
-use crate::volume_data::records::duplicates;
-use crate::volume_data::records::placement::{DataPlacement, DataPreference};
 use crate::{gateway, imported_services, placement_labels};
 
 /// Why a node cannot take a task. The filters are checked in this order.
@@ -35,8 +32,8 @@ pub enum Filter {
     Platform,
     HostPort,
     MaxReplicas,
-    /// A volume of the task is moving from or to the node, or cannot be placed on it.
-    Move,
+    /// The task's data rules out the node.
+    Data,
     /// The task was imported from Docker Swarm, and must start on another node.
     Import,
 }
@@ -51,12 +48,12 @@ const NODE_FILTERS: [Filter; 9] = [
     Filter::Platform,
     Filter::HostPort,
     Filter::MaxReplicas,
-    Filter::Move,
+    Filter::Data,
 ];
 
 impl Filter {
     /// Describes the failed filter with the same text as Swarm.
-    pub(super) fn explain(self, nodes: usize) -> String {
+    fn explain(self, nodes: usize) -> String {
         let on = |text: &str| match nodes {
             1 => format!("{text} on 1 node"),
             n => format!("{text} on {n} nodes"),
@@ -71,8 +68,17 @@ impl Filter {
             Filter::Platform => on("unsupported platform"),
             Filter::HostPort => on("host-mode port already in use"),
             Filter::MaxReplicas => "max replicas per node limit exceed".to_string(),
-            Filter::Move => on("a local volume is moving or cannot be placed"),
+            Filter::Data => on("a local volume is moving or cannot be placed"),
             Filter::Import => on("first start after the migration not allowed"),
+        }
+    }
+
+    pub fn obstacle(self) -> Obstacle {
+        match self {
+            Filter::Ready => Obstacle::Unavailable,
+            Filter::Resources => Obstacle::Resources,
+            Filter::Constraint => Obstacle::Constraint(self.explain(1)),
+            _ => Obstacle::Other(self.explain(1)),
         }
     }
 }
@@ -119,11 +125,7 @@ pub struct TaskFilters<'a> {
     task: &'a Task,
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
-    /// The node that has the task's data. Set only if `skep.volume.ignore-constraints` lets the task run
-    /// there although the task's constraints name another node.
-    unpinned_on: Option<&'a NodeId>,
-    data: DataPlacement<'a>,
-    pub preference: DataPreference<'a>,
+    pub data: DataRules<'a>,
     copies: Copies<'a>,
     state: &'a ClusterState,
     /// Whether the task must avoid nodes that the overlay network cannot reach. Computed lazily when the
@@ -136,18 +138,9 @@ impl<'a> TaskFilters<'a> {
     pub fn new(state: &'a ClusterState, task: &'a Task, failures: &'a FailureCounts<'a>) -> TaskFilters<'a> {
         let service = state.services.get(&task.service_id);
         let constraints = constraint::parse_all(task.spec.constraints());
-        let data = DataPlacement::for_task(state, task);
-        let data_node = state
-            .nodes
-            .get(&task.volume_node)
-            .or_else(|| state.nodes.get(data.node_id()?));
-        let with_data = constraints.as_ref().zip(data_node);
-        let unpinned = with_data.filter(|(all, node)| local_volumes::is_unpinned(state, task, all, node));
         TaskFilters {
             claims: None,
-            unpinned_on: unpinned.map(|(_, node)| &node.id),
-            data,
-            preference: DataPreference::for_task(state, task),
+            data: DataRules::for_task(state, task, constraints.as_deref()),
             copies: Copies::for_task(state, task),
             service_id: &task.service_id,
             generic: reserved_generic(&task.spec),
@@ -164,23 +157,12 @@ impl<'a> TaskFilters<'a> {
     }
 
     /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a
-    /// global service is pinned to its node. A task that is pinned to a volume runs on the volume's node.
-    /// An imported task may be pinned to its old node.
+    /// global service is pinned to its node. Other tasks may be pinned by their data, or by a migration.
     pub fn pinned_node(&self, task: &'a Task) -> Option<&'a NodeId> {
         if task.preassigned {
             return Some(&task.node_id);
         }
-        (self.data.node_id()).or_else(|| imported_services::pinned_node(self.state, task))
-    }
-
-    /// The volume that determines [`TaskFilters::pinned_node`], if any.
-    pub fn pinned_volume(&self) -> Option<&'a VolumeRecord> {
-        self.data.record.filter(|_| !self.task.preassigned)
-    }
-
-    /// The bind-mounted database that the task is pinned to, if any.
-    pub fn pinned_directory(&self) -> Option<PinnedDirectory<'a>> {
-        self.data.directory
+        (self.data.only_node()).or_else(|| imported_services::pinned_node(self.state, task))
     }
 
     /// The number of the service's tasks on the node, for spreading. Replaced tasks do not count.
@@ -194,28 +176,6 @@ impl<'a> TaskFilters<'a> {
         let service = || self.state.services.get(self.service_id);
         info.replaced_tasks(self.service_id) > 0
             && service().is_some_and(|service| gateway::is_on_host(self.state, &service.spec))
-    }
-
-    /// The reason why the task's volumes rule out all nodes, if they do.
-    pub fn blocked_reason(&self) -> Option<&str> {
-        self.data.blocked.as_deref()
-    }
-
-    /// The reason why a duplicate of the task's service rules out some nodes, if one does.
-    pub fn duplicate_reason(&self) -> Option<String> {
-        let conflicts = duplicates::conflicts(self.state, self.task);
-        conflicts.first().map(|conflict| conflict.error())
-    }
-
-    /// The reason why the task's volumes rule out this node, if they do.
-    pub fn exclusion_reason(&self, node_id: &NodeId) -> Option<&str> {
-        let exclusion = self
-            .data
-            .exclusions
-            .iter()
-            .find(|exclusion| exclusion.node_id == node_id);
-        self.blocked_reason()
-            .or(exclusion.map(|exclusion| exclusion.reason.as_str()))
     }
 
     /// After a failed pull, a node that has the image is better than an even spread.
@@ -321,7 +281,7 @@ impl<'a> TaskFilters<'a> {
             Filter::Constraint => {
                 let constraints = self.constraints.as_ref();
                 constraints.is_some_and(|all| constraint::all_met(all, node))
-                    || self.unpinned_on == Some(&node.id)
+                    || self.data.exempt_node == Some(&node.id)
             }
             Filter::Platform => {
                 let image = self.task.spec.container.local_image.as_ref();
@@ -333,7 +293,7 @@ impl<'a> TaskFilters<'a> {
                 let max_replicas = placement.map_or(0, |p| p.max_replicas);
                 max_replicas == 0 || (info.service_tasks(self.service_id) as u64) < max_replicas
             }
-            Filter::Move => self.exclusion_reason(&node.id).is_none(),
+            Filter::Data => self.data.wait_on(&node.id).is_none(),
             // This filter depends on the task, not on the node: see [`TaskFilters::pinned_node`].
             Filter::Import => true,
         }

@@ -8,7 +8,6 @@ use skep_model::*;
 use super::node_info::{Load, NodeInfo, reserved};
 use crate::shared_map::{Key, Prefix, SharedMap};
 use crate::state::*;
-use crate::volume_data::local_volumes::is_live;
 
 /// The load of every node in one `ClusterState`. Methods that take a state must be given that same state.
 /// Cloning takes constant time.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use skep_model::*;
 
 use crate::placement_labels::SHARED_LABEL;
-use crate::scheduler::pinned::{adopt_advice, give_up_advice, list_advice};
 use crate::secret_config::revisions;
 use crate::state::*;
+use crate::volume_data::pin_advice::{adopt_advice, give_up_advice, list_advice};
 use crate::volume_data::records::lookup::{self, Affinity, LocalMount};
 use crate::volume_data::records::pins::{self, Conflict};
 use crate::volume_data::records::{candidates, duplicates};
@@ -130,7 +130,7 @@ fn overlaps(state: &ClusterState, spec: &ServiceSpec, task: &Task) -> Option<Str
 /// Warns if the task leaves the volume that it has used under `skep.volume.affinity=false`.
 fn returns(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<String> {
     let record = lookup::slot_volume(state, task, mount).filter(|record| lookup::is_pinned(state, record))?;
-    (local_volumes::is_live(task) && task.node_id != record.node_id).then(|| {
+    (is_live(task) && task.node_id != record.node_id).then(|| {
         let node = candidates::node_reference(state, &task.node_id);
         format!(
             "service {} returns to its volume {} on {}. What it wrote on {node} stays there. To use that instead, and give up the data on {2}: {}",

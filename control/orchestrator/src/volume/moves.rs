@@ -59,7 +59,7 @@ impl<'a> VolumeUsers<'a> {
             .filter(|t| !t.spec.container.mounts.is_empty())
         {
             let waits_here = task.preassigned && occupies_slot(task) && !has_ended(task);
-            if task.node_id == node_id && (local_volumes::is_live(task) || waits_here) {
+            if task.node_id == node_id && (is_live(task) || waits_here) {
                 tasks.push(task.clone());
             }
             if !task.preassigned && task.desired_state < TaskState::Remove {
@@ -69,13 +69,10 @@ impl<'a> VolumeUsers<'a> {
                 }
             }
         }
-        let has_idle_data_here = |task: &&Arc<Task>| {
-            !local_volumes::is_live(task) && local_volumes::node_with_data(task) == node_id
-        };
+        let has_idle_data_here =
+            |task: &&Arc<Task>| !is_live(task) && local_volumes::node_with_data(task) == node_id;
         tasks.extend(newest.values().copied().filter(has_idle_data_here).cloned());
-        let has_node = |task: &&&Arc<Task>| {
-            local_volumes::is_live(task) || !local_volumes::node_with_data(task).is_empty()
-        };
+        let has_node = |task: &&&Arc<Task>| is_live(task) || !local_volumes::node_with_data(task).is_empty();
         let active: BTreeSet<&ServiceId> = newest
             .values()
             .filter(has_node)
@@ -180,7 +177,7 @@ impl<'a> VolumeUsers<'a> {
 /// waiting task may have volumes on several nodes, and a move must be able to bring them together.
 fn volumes_on(state: &ClusterState, task: &Task, node_id: &NodeId) -> BTreeSet<String> {
     let mut names = local_volumes::task_volumes(state, task);
-    if !local_volumes::is_live(task) {
+    if !is_live(task) {
         for record in pins::task_records(state, task) {
             if record.node_id != node_id && lookup::is_pinned(state, record) {
                 names.remove(&record.name);
@@ -247,7 +244,7 @@ impl MoveGroup<'_> {
             .tasks
             .iter()
             .chain(&self.readers)
-            .filter(|t| local_volumes::is_live(t) && t.job_iteration.is_none());
+            .filter(|t| is_live(t) && t.job_iteration.is_none());
         running.map(|task| task.service.name.as_str()).collect()
     }
 
@@ -373,7 +370,7 @@ impl MoveGroup<'_> {
         let failures = tracker.by_version(0);
         for task in &self.successors(to) {
             let filters = TaskFilters::new(state, task, &failures);
-            if let Some(directory) = filters.pinned_directory().filter(|one| one.node.id != to.id) {
+            if let Some(directory) = filters.data.directory().filter(|one| one.node.id != to.id) {
                 return Some(format!(
                     "service {} has a database in {} on {}, which would stay behind. List that directory in the label {}",
                     directory.service.spec.name,
@@ -383,7 +380,7 @@ impl MoveGroup<'_> {
                 ));
             }
             let counts =
-                |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !has_not_reported);
+                |filter: &Filter| *filter != Filter::Data && (*filter != Filter::Ready || !has_not_reported);
             let failed_filter = filters.failed_filters(&capacity).find(counts);
             if let Some(filter) = failed_filter {
                 let reason = explain::explain_filter(state, task, &capacity, filter).text;
@@ -407,7 +404,7 @@ impl MoveGroup<'_> {
         let on_target = VolumeUsers::on_node(state, &to.id).group(&names);
         let is_waiting = |task: &Task| {
             let records = pins::task_records(state, task);
-            !local_volumes::is_live(task) && records.iter().any(|record| record.node_id == self.node_id)
+            !is_live(task) && records.iter().any(|record| record.node_id == self.node_id)
         };
         let has_own_data = |task: &Arc<Task>| {
             let mut used = local_volumes::task_volumes(state, task);

@@ -198,11 +198,6 @@ pub fn node_with_data(task: &Task) -> &NodeId {
     }
 }
 
-/// Whether the task's container may exist on its node, and may run there.
-pub fn is_live(task: &Task) -> bool {
-    is_assigned(task) && !has_ended(task)
-}
-
 /// Returns the tasks that must end before the move's last pass: those that use the data on the source, and
 /// those that read the directories on the target, which the data replaces.
 pub fn move_users<'a>(
@@ -254,11 +249,31 @@ pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
     })
 }
 
+/// Why a task waits, as its status shows it.
+#[derive(Clone)]
+pub struct Wait {
+    pub text: String,
+    pub reason: ErrorReason,
+}
+
+impl From<String> for Wait {
+    fn from(text: String) -> Wait {
+        let reason = ErrorReason::Other;
+        Wait { text, reason }
+    }
+}
+
 /// A node that must not run a task, and why.
 pub struct NodeExclusion {
     pub node_id: NodeId,
-    /// The user-facing reason.
-    pub reason: String,
+    pub wait: Wait,
+}
+
+impl NodeExclusion {
+    pub fn new(node_id: &NodeId, wait: impl Into<Wait>) -> NodeExclusion {
+        let (node_id, wait) = (node_id.clone(), wait.into());
+        NodeExclusion { node_id, wait }
+    }
 }
 
 /// Returns the nodes on which the task would find partial or stale data.
@@ -268,10 +283,7 @@ pub struct NodeExclusion {
 /// removed. A node is also excluded while a restore swaps the task's data there.
 pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     let mut exclusions = Vec::new();
-    let mut exclude = |node_id: &NodeId, reason: String| {
-        let node_id = node_id.clone();
-        exclusions.push(NodeExclusion { node_id, reason });
-    };
+    let mut exclude = |node_id: &NodeId, text: String| exclusions.push(NodeExclusion::new(node_id, text));
     for volume_move in state.volume_moves.values() {
         let (source, target) = match volume_move.phase() {
             MovePhase::Waiting => (false, false),

@@ -7,7 +7,7 @@ use skep_model::id::object_id;
 use skep_model::*;
 
 use crate::apply::context::ApplyContext;
-use crate::state::ClusterState;
+use crate::state::{ClusterState, is_live};
 use crate::trusted_roots::digest;
 use crate::volume::moves::VolumeUsers;
 use crate::volume_data::local_volumes;
@@ -220,7 +220,7 @@ fn update_task_volume_nodes(state: &mut ClusterState, at: ApplyContext, record: 
     let tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));
     let is_stale = |task: &&Task| match local_volumes::node_with_data(task) {
         // A live task on the volume's node needs no update: its `node_id` already says where the data is.
-        _ if local_volumes::is_live(task) && task.node_id == record.node_id && !task.is_data_moved => false,
+        _ if is_live(task) && task.node_id == record.node_id && !task.is_data_moved => false,
         node_id => *node_id != record.node_id && !task.is_data_non_local,
     };
     let stale = tasks.filter(|task| is_stale(task) && local_volumes::uses(state, task, name));

@@ -40,8 +40,7 @@ pub fn pin_task(state: &mut ClusterState, task: &Task) {
 /// Returns the volume that the task is pinned to. If it has none, and the spec pins it, returns the volume on
 /// the node where the slot runs or last ran.
 fn pin_target(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<VolumeId> {
-    let is_live = local_volumes::is_live(task);
-    let node_id = match is_live {
+    let node_id = match is_live(task) {
         true => &task.node_id,
         false => local_volumes::node_with_data(task),
     };
@@ -50,7 +49,7 @@ fn pin_target(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<V
     let pinned = pins::mount_record(state, task, mount);
     // A task that has run elsewhere under `skep.volume.affinity=false` does not return to data that is gone.
     let has_moved_on =
-        is_live && should_run(task) && pinned.is_some_and(|record| lookup::is_gone(state, record));
+        is_live(task) && should_run(task) && pinned.is_some_and(|record| lookup::is_gone(state, record));
     let record = if has_moved_on {
         local.or(pinned)
     } else {
@@ -63,7 +62,7 @@ fn pin_target(state: &ClusterState, task: &Task, mount: &LocalMount) -> Option<V
 /// that no node could take keeps running.
 fn recall(state: &mut ClusterState, task: &Task, id: &VolumeId) {
     let is_away = state.volumes.get(id).is_some_and(|record| {
-        local_volumes::is_live(task)
+        is_live(task)
             && !record.previous_nodes.contains(&task.node_id)
             && pins::is_stray(state, task, record)
             && !pins::is_split(state, &pins::task_records(state, task))

@@ -11,7 +11,6 @@ use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
-use crate::volume_data::local_volumes::is_live;
 
 /// Whether the slot was without a node when it got `task`: its previous task was pending too, or was lost with
 /// its node. False while an older task may still run.

@@ -17,9 +17,10 @@ use crate::labels;
 use crate::placement_labels::SHARED_LABEL;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
+use crate::volume_data::affinity;
 use crate::volume_data::bind_mounts::is_within;
 use crate::volume_data::image_name::repository;
-use crate::volume_data::{affinity, local_volumes};
+use crate::volume_data::local_volumes::{self, Wait};
 
 /// Services of one stack that are created within this time come from one stack file.
 const DEPLOYMENT_PERIOD: Nanos = 60 * SECOND;
@@ -60,6 +61,11 @@ impl Conflict<'_> {
         )
     }
 
+    pub fn wait(&self) -> Wait {
+        let (text, reason) = (self.error(), ErrorReason::Duplicate);
+        Wait { text, reason }
+    }
+
     /// The error of the waiting task.
     pub fn error(&self) -> String {
         format!("{}. Choices: {}", self.problem(), self.advice())
@@ -96,8 +102,8 @@ pub fn conflicts<'a>(state: &'a ClusterState, task: &Task) -> Vec<Conflict<'a>> 
             let tasks = state.tasks.by(By::Service, &duplicate.id).filter(|other| {
                 let is_due = is_older && should_run(other) && !has_ended(other) && !other.node_id.is_empty();
                 // The node itself waits for a task that is removed.
-                let is_live = local_volumes::is_live(other) && other.desired_state < TaskState::Remove;
-                (is_due || is_live)
+                let stays = is_live(other) && other.desired_state < TaskState::Remove;
+                (is_due || stays)
                     && (is_duplicate || is_same(&other.spec))
                     && local_volumes::writes(state, other, &volume)
             });

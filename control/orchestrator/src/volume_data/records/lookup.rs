@@ -64,13 +64,24 @@ pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
         let name = local_volumes::expanded(state, task, source);
         let is_written = written.contains(&name);
         let is_exclusive = affinity::is_exclusive(spec, source);
-        let affinity = match has_label {
-            true if task.preassigned => Affinity::Host,
-            true if is_exclusive && !varies => Affinity::Owner,
-            true => Affinity::Label,
-            false if task.preassigned || varies || affinity::is_disabled(spec) => Affinity::Off,
-            false if is_exclusive && is_written => Affinity::Owner,
-            false => Affinity::Shared,
+        // The rule is in `docs/concepts/volumes.md`.
+        let is_the_slots_own = is_exclusive && !varies;
+        let affinity = if affinity::is_disabled(spec) {
+            Affinity::Off
+        } else if task.preassigned {
+            // A global task never moves.
+            if has_label { Affinity::Host } else { Affinity::Off }
+        } else if is_the_slots_own && (is_written || has_label) {
+            // One replica is pinned to its data, and so is each slot of a `{{.Task.Slot}}` volume.
+            Affinity::Owner
+        } else if has_label {
+            Affinity::Label
+        } else if varies {
+            // A name with `{{.Node.*}}` is scheduled as in Swarm.
+            Affinity::Off
+        } else {
+            // A service that mounts the same name runs with the pinned one.
+            Affinity::Shared
         };
         LocalMount {
             name,

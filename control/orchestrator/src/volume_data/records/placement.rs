@@ -11,9 +11,9 @@ use super::start_decision::{Decision, Reason, decide};
 use super::{assignments, candidates, duplicates, lookup, pins, service_groups, unrecorded};
 use crate::host_ports::host_ports;
 use crate::placement_labels::AFFINITY_LABEL;
-use crate::state::{ClusterState, occupies_slot, should_run};
+use crate::state::{ClusterState, is_live, occupies_slot, should_run};
 use crate::volume_data::directory_pins::{self, PinnedDirectory};
-use crate::volume_data::local_volumes::{self, NodeExclusion};
+use crate::volume_data::local_volumes::{self, NodeExclusion, Wait};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
@@ -21,8 +21,8 @@ pub struct DataPlacement<'a> {
     pub record: Option<&'a VolumeRecord>,
     /// The bind-mounted database that the task is pinned to. Only its node may run the task.
     pub directory: Option<PinnedDirectory<'a>>,
-    /// A user-facing reason if no node may run the task now.
-    pub blocked: Option<String>,
+    /// Set if no node may run the task now.
+    pub blocked: Option<Wait>,
     /// The nodes that must not get the task.
     pub exclusions: Vec<NodeExclusion>,
 }
@@ -43,9 +43,9 @@ impl<'a> DataPlacement<'a> {
             exclusions: local_volumes::excluded_nodes(state, task),
         };
         if let Some((record, reason)) = failed_precondition(&group) {
-            placement.blocked = Some(candidates::error(&group, record, reason));
+            placement.blocked = Some(candidates::error(&group, record, reason).into());
         } else if let Some(record) = group.volumes.iter().find(|record| is_in_transit(state, record)) {
-            placement.blocked = Some(format!("waiting for the failover of {}", record.name));
+            placement.blocked = Some(format!("waiting for the failover of {}", record.name).into());
         } else if !task.preassigned {
             placement.exclusions.extend(blocked_nodes(&group, task));
             if placement.record.is_none() {
@@ -59,18 +59,16 @@ impl<'a> DataPlacement<'a> {
         }
         for conflict in duplicates::conflicts(state, task) {
             if conflict.is_pinned {
-                placement.blocked.get_or_insert_with(|| conflict.error());
+                placement.blocked.get_or_insert_with(|| conflict.wait());
             }
+            let nodes = conflict.nodes.iter();
             placement
                 .exclusions
-                .extend(conflict.nodes.iter().map(|&node_id| NodeExclusion {
-                    node_id: node_id.clone(),
-                    reason: conflict.error(),
-                }));
+                .extend(nodes.map(|id| NodeExclusion::new(id, conflict.wait())));
         }
         match (placement.record, placement.directory) {
             (Some(record), Some(directory)) if record.node_id != directory.node.id => {
-                let error = || split_error(state, record, directory);
+                let error = || split_error(state, record, directory).into();
                 placement.blocked.get_or_insert_with(error);
             }
             (None, None) => placement.directory = service_groups::directory(state, task),
@@ -150,7 +148,7 @@ impl<'a> DataPreference<'a> {
             let names = BTreeSet::from_iter(pinning.map(|mount| mount.name.as_str()));
             if preference.others.is_empty() && !names.is_empty() {
                 let readers = pins::readers(state, &names).into_iter();
-                let live = readers.filter(|reader| local_volumes::is_live(reader));
+                let live = readers.filter(|reader| is_live(reader));
                 preference.others = live.map(|reader| &reader.node_id).collect();
             }
         }
@@ -195,11 +193,8 @@ fn blocked_nodes(group: &VolumeGroup, task: &Task) -> Vec<NodeExclusion> {
     let own = BTreeSet::from_iter(group.volumes.iter().map(|record| &record.id));
     let others = Vec::from_iter(records.filter(|record| !own.contains(&record.id)));
     let mut reasons = assignments::blocked_reasons(state, &others);
-    let exclusion = |record: &VolumeRecord| {
-        let reason = reasons.remove(&record.id)?;
-        let node_id = record.node_id.clone();
-        Some(NodeExclusion { node_id, reason })
-    };
+    let exclusion =
+        |record: &VolumeRecord| Some(NodeExclusion::new(&record.node_id, reasons.remove(&record.id)?));
     others.into_iter().filter_map(exclusion).collect()
 }
 
@@ -226,9 +221,9 @@ fn reserved_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
         .flat_map(|mount| local_volumes::named(state, &mount.name))
         .filter(|record| record.state() != VolumeState::External && lookup::is_pinned(state, record))
         .filter(|record| record.owners.iter().any(is_sibling))
-        .map(|record| NodeExclusion {
-            node_id: record.node_id.clone(),
-            reason: format!("another replica is pinned to volume {} there", record.name),
+        .map(|record| {
+            let text = format!("another replica is pinned to volume {} there", record.name);
+            NodeExclusion::new(&record.node_id, text)
         })
         .collect()
 }
@@ -271,10 +266,8 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let mut last_resort = Vec::new();
     for record in group.volumes.iter().filter(|record| needs_restore(group, record)) {
         for other in local_volumes::named(state, &record.name).filter(|other| other.id != record.id) {
-            let exclusion = NodeExclusion {
-                node_id: other.node_id.clone(),
-                reason: format!("{} has another volume named {}", other.hostname, other.name),
-            };
+            let text = format!("{} has another volume named {}", other.hostname, other.name);
+            let exclusion = NodeExclusion::new(&other.node_id, text);
             match lookup::is_pinned(state, other) {
                 true if is_spare(state, other, record) => last_resort.push(exclusion),
                 true => exclusions.push(exclusion),
@@ -301,13 +294,11 @@ fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     for node_id in state.nodes.keys() {
         let mut others = group.tasks.iter().skip(1);
         if let Some(task) = others.find(|task| !lookup::allows(state, task, node_id)) {
-            exclusions.push(NodeExclusion {
-                node_id: node_id.clone(),
-                reason: format!(
-                    "service {} shares a volume, and may not run there",
-                    task.service.name
-                ),
-            });
+            let text = format!(
+                "service {} shares a volume, and may not run there",
+                task.service.name
+            );
+            exclusions.push(NodeExclusion::new(node_id, text));
         }
     }
     if state

@@ -8,7 +8,7 @@ use skep_model::*;
 
 use super::lookup;
 use crate::placement_labels::group;
-use crate::state::{By, ClusterState, node_name, should_run};
+use crate::state::{By, ClusterState, is_live, node_name, should_run};
 use crate::volume_data::directory_pins::{self, PinnedDirectory};
 use crate::volume_data::local_volumes::{self, NodeExclusion};
 
@@ -47,7 +47,7 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
     let members = of_task(state, task)
         .into_iter()
         .flat_map(|group| tasks(state, group));
-    let mut live = members.filter(|other| local_volumes::is_live(other));
+    let mut live = members.filter(|other| is_live(other));
     let found = live.find_map(|other| {
         let node = state.nodes.get(&other.node_id).map(|node| &**node);
         Some((other, node.filter(can_join)?))
@@ -60,16 +60,8 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
         other.service.name,
         node_name(node)
     );
-    let exclusion = |node_id: &NodeId| NodeExclusion {
-        node_id: node_id.clone(),
-        reason: reason.clone(),
-    };
-    state
-        .nodes
-        .keys()
-        .filter(|id| **id != node.id)
-        .map(exclusion)
-        .collect()
+    let others = state.nodes.keys().filter(|id| **id != node.id);
+    others.map(|id| NodeExclusion::new(id, reason.clone())).collect()
 }
 
 /// The group's tasks that should run.

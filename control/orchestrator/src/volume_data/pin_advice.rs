@@ -7,32 +7,39 @@ use skep_model::kept_labels::KEEP_AFFINITY_LABEL;
 use skep_model::shell::quote;
 use skep_model::*;
 
-use super::filter::Filter;
+use super::directory_pins::{self, PinnedDirectory};
+use super::records::{candidates, lookup, unrecorded};
 use crate::placement_labels::AFFINITY_LABEL;
 use crate::state::{ClusterState, node_name};
-use crate::volume_data::directory_pins::{self, PinnedDirectory};
-use crate::volume_data::records::{candidates, lookup, unrecorded};
 
-/// Returns the error of a task that is pinned to the volume, if the volume's `node` fails `filter`. The volume
-/// and the node come first, because `docker service ps` shows only 30 characters by default.
+/// Why the node with a task's data cannot take the task. The texts are the scheduler's.
+pub enum Obstacle {
+    Unavailable,
+    Resources,
+    Constraint(String),
+    Other(String),
+}
+
+/// Returns the error of a task that is pinned to the volume on `node`. The volume and the node come first,
+/// because `docker service ps` shows only 30 characters by default.
 pub fn error(
     state: &ClusterState,
     task: &Task,
     record: &VolumeRecord,
     node: &Node,
-    filter: Filter,
+    obstacle: &Obstacle,
 ) -> String {
-    let problem = problem(node, filter);
+    let problem = problem(node, obstacle);
     format!(
         "volume {} is on {}, which {problem}. Choices: {}",
         record.name,
         node_name(node),
-        choices(state, task, record, node, filter)
+        choices(state, task, record, node, obstacle)
     )
 }
 
 /// Like [`error`], for a task that is pinned to a bind-mounted database.
-pub fn directory_error(state: &ClusterState, directory: PinnedDirectory, filter: Filter) -> String {
+pub fn directory_error(state: &ClusterState, directory: PinnedDirectory, obstacle: &Obstacle) -> String {
     format!(
         "{} {} is on {}, which {}. Choices: {}",
         match directory.pin.directory.starts_with('/') {
@@ -41,7 +48,7 @@ pub fn directory_error(state: &ClusterState, directory: PinnedDirectory, filter:
         },
         directory.pin.directory,
         node_name(directory.node),
-        problem(directory.node, filter),
+        problem(directory.node, obstacle),
         directory_choices(state, directory)
     )
 }
@@ -58,35 +65,35 @@ pub fn directory_choices(state: &ClusterState, directory: PinnedDirectory) -> St
     )
 }
 
-/// Says what is wrong with a node that fails `filter`.
-fn problem(node: &Node, filter: Filter) -> String {
-    match (filter, node.state(), node.spec.availability()) {
+/// Says what is wrong with a node that cannot take the task.
+fn problem(node: &Node, obstacle: &Obstacle) -> String {
+    match (obstacle, node.state(), node.spec.availability()) {
         _ if node.imported_role.is_some() => "has not joined yet".to_string(),
         _ if node.has_left => "has left the swarm".to_string(),
         (_, NodeState::Down | NodeState::Disconnected, _) => "is down".to_string(),
         (_, NodeState::Unknown, _) if node.message.is_empty() => "has not reported yet".to_string(),
         (_, NodeState::Unknown, _) => format!("cannot work ({})", node.message),
-        (Filter::Ready, _, Availability::Drain) => "is drained".to_string(),
-        (Filter::Ready, ..) => "is paused".to_string(),
-        (Filter::Resources, ..) => "lacks the resources that the task reserves".to_string(),
-        _ => format!("cannot take the task ({})", filter.explain(1)),
+        (Obstacle::Unavailable, _, Availability::Drain) => "is drained".to_string(),
+        (Obstacle::Unavailable, ..) => "is paused".to_string(),
+        (Obstacle::Resources, ..) => "lacks the resources that the task reserves".to_string(),
+        (Obstacle::Constraint(text) | Obstacle::Other(text), ..) => format!("cannot take the task ({text})"),
     }
 }
 
-/// Lists the ways to let the task run, if the volume's `node` fails `filter`.
+/// Lists the ways to let the task run, if the volume's `node` cannot take it.
 pub fn choices(
     state: &ClusterState,
     task: &Task,
     record: &VolumeRecord,
     node: &Node,
-    filter: Filter,
+    obstacle: &Obstacle,
 ) -> String {
-    let first = match filter {
-        Filter::Resources => free_resources_advice(state, task, record, node),
+    let first = match obstacle {
+        Obstacle::Resources => free_resources_advice(state, task, record, node),
         _ => node_advice(state, node),
     };
     let mut all = vec![first, list_advice(state, record)];
-    if filter == Filter::Constraint {
+    if matches!(obstacle, Obstacle::Constraint(_)) {
         all.extend(adopt_advice(state, task, record));
     }
     all.extend(relocation_advice(state, record, node));
