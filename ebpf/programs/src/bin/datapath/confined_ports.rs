@@ -29,7 +29,7 @@ fn port_decision<A: Family>(scratch: &mut Scratch<A>) -> Decision {
         port_be: headers.tuple.destination_port_be,
     };
     let address = &key.address;
-    if A::KEY_BIT != 0 && headers.opens() {
+    if A::IS_IPV6 && headers.opens() {
         if !is_swarm_address(&scratch.network, address) {
             return Decision::ALLOW;
         }

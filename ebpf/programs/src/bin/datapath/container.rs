@@ -39,7 +39,7 @@ pub fn run<A: Family>(
         Verdict::UNDECIDED => {}
         Verdict::NEIGHBOUR => return handle_neighbour(skb, scratch),
         Verdict::MULTICAST => return multicast::deliver(skb, scratch),
-        FOREIGN_SOURCE if A::KEY_BIT == 0 => {
+        FOREIGN_SOURCE if !A::IS_IPV6 => {
             return router_containers::from_container(skb, scratch, FOREIGN_SOURCE);
         }
         verdict => return verdict,
@@ -48,7 +48,7 @@ pub fn run<A: Family>(
         return Verdict::drop(DropReason::FragmentUnknown);
     }
     scratch.history.select(skb.ifindex(), scratch.network.vni);
-    if A::KEY_BIT == 0 && scratch.packet.headers.destination_be.address() == Address::v4(resolver_be()) {
+    if !A::IS_IPV6 && scratch.packet.headers.destination_be.address() == Address::v4(resolver_be()) {
         return to_resolver(skb, scratch);
     }
     route(skb, scratch)
@@ -215,7 +215,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         }
         return to_neighbour(skb, scratch);
     }
-    if A::KEY_BIT == 0 && router_containers::has_next_hop(skb) {
+    if !A::IS_IPV6 && router_containers::has_next_hop(skb) {
         let verdict = router_containers::from_container(skb, scratch, Verdict::UNDECIDED);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -235,7 +235,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     // `ifindex` is also 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse
     // such a packet, so that the client falls back to IPv4 at once.
-    if A::KEY_BIT != 0
+    if A::IS_IPV6
         && (destination_be == scratch.network.gateway_be || ifindex == 0 && reaches_host(skb, scratch) == 0)
     {
         return Verdict::refuse(DropReason::NoIpv6Route);

@@ -164,7 +164,7 @@ pub fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if verdict != Verdict::TO_OVERLAY {
         return verdict;
     }
-    let slot = if A::KEY_BIT == 0 { OVERLAY } else { OVERLAY_V6 };
+    let slot = if A::IS_IPV6 { OVERLAY_V6 } else { OVERLAY };
     // SAFETY: the tail call skips no destructors.
     unsafe { PROGRAMS.tail_call(&TcContext::new(skb.raw()), slot) };
     fast_path::take_outer_header();
@@ -192,7 +192,7 @@ fn infer_headers<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
         return Verdict::UNDECIDED;
     }
     let headers = &scratch.packet.headers;
-    let is = |address_be: A, v4_be| A::KEY_BIT == 0 && address_be == A::of(&Address::v4(v4_be));
+    let is = |address_be: A, v4_be| !A::IS_IPV6 && address_be == A::of(&Address::v4(v4_be));
     let (vni, (destination, source)) = if is(headers.destination_be, sender.underlay_be) {
         let header = MeshHeader {
             hop: 1,
@@ -228,7 +228,7 @@ fn infer_headers<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict 
 
 #[inline(always)]
 fn is_test<A: Family>(skb: &Skb) -> bool {
-    let ttl = skb.load::<1>(if A::KEY_BIT == 0 { TTL } else { HOP_LIMIT });
+    let ttl = skb.load::<1>(if A::IS_IPV6 { HOP_LIMIT } else { TTL });
     ttl.is_ok_and(|[ttl]| ttl == DIRECT_TEST_TTL)
         && skb
             .load::<8>(L3 + A::HEADER + DIRECT_TEST_OFFSET)

@@ -18,6 +18,7 @@ use crate::scratch::Scratch;
 pub trait Family: Ip + 'static {
     /// The bit that marks this address family in map keys: `KEY_V6` for IPv6, or 0 for IPv4.
     const KEY_BIT: u32;
+    const IS_IPV6: bool = Self::KEY_BIT != 0;
     /// The bit that marks this address family in the keys of published ports: `PUBLISHED_V6` for IPv6, or 0
     /// for IPv4.
     const PUBLISHED: u16;
@@ -29,7 +30,18 @@ pub trait Family: Ip + 'static {
     const MIN_MTU: u32;
 
     /// This CPU's scratch buffer. It still has the data of the previous packet.
-    fn scratch() -> Option<&'static mut Scratch<Self>>;
+    fn scratch_pointer() -> Option<*mut Scratch<Self>>;
+
+    /// Borrows the whole scratch buffer. One program run at a time uses it, because bottom halves are off.
+    ///
+    /// # Safety
+    /// This run must use no other reference into the buffer while the result lives.
+    #[inline(always)]
+    unsafe fn scratch<'a>() -> Option<&'a mut Scratch<Self>> {
+        // SAFETY: the map's value outlives the run, and the caller guarantees exclusive access.
+        Self::scratch_pointer().map(|scratch| unsafe { &mut *scratch })
+    }
+
     /// The MAC address of the container with this address. `tail` is the endpoint's `mac_tail`.
     fn mac(self, tail: u32) -> [u8; 6];
     /// The expected last four bytes of the source MAC, for a packet with this source address.
@@ -55,9 +67,8 @@ impl Family for u32 {
     const MIN_MTU: u32 = 0;
 
     #[inline(always)]
-    fn scratch() -> Option<&'static mut Scratch<Self>> {
-        // SAFETY: one program run at a time uses the value, because bottom halves are off.
-        SCRATCH.get_ptr_mut(0).map(|scratch| unsafe { &mut *scratch })
+    fn scratch_pointer() -> Option<*mut Scratch<Self>> {
+        SCRATCH.get_ptr_mut(0)
     }
 
     #[inline(always)]
@@ -105,9 +116,8 @@ impl Family for Address {
     const MIN_MTU: u32 = 1280;
 
     #[inline(always)]
-    fn scratch() -> Option<&'static mut Scratch<Self>> {
-        // SAFETY: one program run at a time uses the value, because bottom halves are off.
-        SCRATCH_V6.get_ptr_mut(0).map(|scratch| unsafe { &mut *scratch })
+    fn scratch_pointer() -> Option<*mut Scratch<Self>> {
+        SCRATCH_V6.get_ptr_mut(0)
     }
 
     #[inline(always)]

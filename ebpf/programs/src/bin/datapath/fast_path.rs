@@ -317,21 +317,22 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
         source_port: source_port(skb),
         destination_port_be: data_port_be(),
     };
-    [head[34], head[35]] = stream.source_port.to_be_bytes();
+    put(head, outer::SOURCE_PORT, stream.source_port.to_be_bytes());
     // Leave neighbour resolution and fragmentation to the stack.
     let Some(hop) = next_hops.find(skb, stream, max_wire_length) else {
         return Verdict::UNDECIDED;
     };
-    head[..12].copy_from_slice(&hop.macs);
-    [head[12], head[13]] = ETHERTYPE_IPV4.to_be_bytes();
+    head[..outer::ETHERTYPE].copy_from_slice(&hop.macs);
+    put(head, outer::ETHERTYPE, ETHERTYPE_IPV4.to_be_bytes());
     write_id(head, sent, skb.segments());
     write_ip(head, length, ecn(&inner), source_be, remote);
-    [head[36], head[37]] = data_port_be().to_ne_bytes();
+    put(head, outer::DESTINATION_PORT, data_port_be().to_ne_bytes());
     // The UDP checksum stays zero, as RFC 7348 allows.
-    [head[38], head[39]] = (length - 20).to_be_bytes();
-    head[42] = 8;
-    [_, head[46], head[47], head[48]] = vni.to_be_bytes();
-    head[50..64].copy_from_slice(&inner[..14]);
+    put(head, outer::UDP_LENGTH, (length - 20).to_be_bytes());
+    head[outer::VXLAN_FLAGS] = 8;
+    let [_, vni @ ..] = vni.to_be_bytes();
+    put(head, outer::VNI, vni);
+    head[outer::INNER_FRAME..].copy_from_slice(&inner[..14]);
     if skb.push_tunnel_headers(ENCAP_LEN).is_err() {
         return Verdict::UNDECIDED;
     }
@@ -382,27 +383,56 @@ fn ecn(inner: &[u8; 16]) -> u8 {
 /// fragments into the packets of others.
 #[inline(always)]
 fn write_id(head: &mut [u8; L3 + ENCAP_LEN], sent: &mut u16, segments: u32) {
-    let id = sent.wrapping_add(u16::from_be_bytes([head[34], head[35]]));
-    [head[18], head[19]] = id.to_be_bytes();
+    let id = sent.wrapping_add(u16::from_be_bytes([
+        head[outer::SOURCE_PORT],
+        head[outer::SOURCE_PORT + 1],
+    ]));
+    put(head, outer::ID, id.to_be_bytes());
     // Each segment of a GSO packet gets its own id.
     *sent = sent.wrapping_add(segments.max(1) as u16);
 }
 
 #[inline(always)]
 fn write_ip(head: &mut [u8; L3 + ENCAP_LEN], length: u16, ecn: u8, source_be: u32, remote: u32) {
-    head[14] = 0x45;
-    head[15] = ecn;
-    [head[16], head[17]] = length.to_be_bytes();
-    head[22] = 64;
-    head[23] = UDP;
-    [head[24], head[25]] = [0, 0];
-    [head[26], head[27], head[28], head[29]] = source_be.to_ne_bytes();
-    [head[30], head[31], head[32], head[33]] = remote.to_be_bytes();
+    head[outer::VERSION] = 0x45;
+    head[outer::TOS] = ecn;
+    put(head, outer::LENGTH, length.to_be_bytes());
+    head[outer::TTL] = 64;
+    head[outer::PROTOCOL] = UDP;
+    put(head, outer::CHECKSUM, [0, 0]);
+    put(head, outer::SOURCE, source_be.to_ne_bytes());
+    put(head, outer::DESTINATION, remote.to_be_bytes());
     let mut total = 0;
-    for at in (14..34).step_by(2) {
+    for at in (outer::VERSION..outer::SOURCE_PORT).step_by(2) {
         total += u32::from(u16::from_be_bytes([head[at], head[at + 1]]));
     }
-    [head[24], head[25]] = finish(total).to_be_bytes();
+    put(head, outer::CHECKSUM, finish(total).to_be_bytes());
+}
+
+/// Writes a header field. `offset` is a constant, so no bounds check remains.
+#[inline(always)]
+fn put<const N: usize>(head: &mut [u8; L3 + ENCAP_LEN], offset: usize, field: [u8; N]) {
+    head[offset..offset + N].copy_from_slice(&field);
+}
+
+/// The offsets of the fields in the outer Ethernet, IPv4, UDP and VXLAN headers.
+mod outer {
+    pub const ETHERTYPE: usize = 12;
+    pub const VERSION: usize = 14;
+    pub const TOS: usize = 15;
+    pub const LENGTH: usize = 16;
+    pub const ID: usize = 18;
+    pub const TTL: usize = 22;
+    pub const PROTOCOL: usize = 23;
+    pub const CHECKSUM: usize = 24;
+    pub const SOURCE: usize = 26;
+    pub const DESTINATION: usize = 30;
+    pub const SOURCE_PORT: usize = 34;
+    pub const DESTINATION_PORT: usize = 36;
+    pub const UDP_LENGTH: usize = 38;
+    pub const VXLAN_FLAGS: usize = 42;
+    pub const VNI: usize = 46;
+    pub const INNER_FRAME: usize = 50;
 }
 
 /// Chooses the source port like the VXLAN device (`udp_flow_src_port` in Linux), from the default range. All

@@ -4,7 +4,7 @@
 
 use skep_ebpf_common::hash::{client_hash, flow_hash};
 use skep_ebpf_common::{Address, SENDER_BUCKETS, SYN_BUCKETS};
-use skep_ebpf_programs::flood_detection::VerifiedClient;
+use skep_ebpf_programs::flood_detection::{LocalHandshakes, VerifiedClient};
 
 use crate::family::Family;
 use crate::maps::{HANDSHAKES, RECENT_SYNS, SYN_VERIFIED, UDP_QUOTAS, max_handshakes};
@@ -14,15 +14,12 @@ use crate::scratch::PacketScratch;
 /// there are more unfinished handshakes in a second than `FINISHED_TCP` can hold. A flood fills the table of
 /// waiting flows, so its flows go there and would evict each other. `hash` is the hash of the SYN's flow.
 #[inline(never)]
-pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, hash: u32) -> u32 {
+pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, local: &mut LocalHandshakes, hash: u32) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
         return 0;
     };
-    let Some(scratch) = A::scratch() else {
-        return 0;
-    };
     // SAFETY, here and below: the values are plain integers that any CPU may write.
-    if !unsafe { &mut *handshakes }.begin(&mut scratch.handshakes, packet.now_s, max_handshakes()) {
+    if !unsafe { &mut *handshakes }.begin(local, packet.now_s, max_handshakes()) {
         return 0;
     }
     let (bucket, fingerprint) = bucket_of(&packet.headers.tuple.source_be.address());
@@ -40,15 +37,12 @@ pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, hash: u32) -> u32 {
 
 /// Records that the client of `packet.key` has completed its handshake. Always returns 0.
 #[inline(never)]
-pub fn record_handshake<A: Family>(packet: &PacketScratch<A>) -> u32 {
+pub fn record_handshake<A: Family>(packet: &PacketScratch<A>, local: &mut LocalHandshakes) -> u32 {
     let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
         return 0;
     };
-    let Some(scratch) = A::scratch() else {
-        return 0;
-    };
     let handshakes = unsafe { &mut *handshakes };
-    handshakes.finish(&mut scratch.handshakes);
+    handshakes.finish(local);
     let (bucket, fingerprint) = bucket_of(&packet.key.client);
     let verified = VerifiedClient::new(fingerprint, packet.now_s);
     // Write only a change, because all connections of a load balancer share this entry.

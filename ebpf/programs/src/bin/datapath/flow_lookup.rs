@@ -4,7 +4,7 @@
 use core::ops::ControlFlow::{Break, Continue};
 
 use skep_ebpf_common::flow_state::{belongs_to_closed, is_closed};
-use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
+use skep_ebpf_common::hash::SNAT_PORTS;
 use skep_ebpf_common::{FLOW_MESH, FlowValue, TaskFlags};
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::mesh::State;
@@ -70,16 +70,7 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
         }
         // A copy of the tuple would take too much stack.
         let tuple = &scratch.packet.headers.tuple;
-        let port_be = if number == 0 {
-            tuple.source_port_be
-        } else {
-            snat_port(
-                tuple.source_port_be,
-                tuple.destination_be.digest_be(),
-                tuple.destination_port_be,
-                number - 1,
-            )
-        };
+        let port_be = flows::candidate_port_be(tuple, number);
         flows::set_task_key(
             &mut scratch.packet,
             &scratch.network,

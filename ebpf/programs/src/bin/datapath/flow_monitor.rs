@@ -38,7 +38,8 @@ pub fn sample_flow_v6(context: TcContext) -> i32 {
 fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
     let is_dropped = skb.outcome() == Some(Outcome::Dropped);
-    if let Some(scratch) = A::scratch() {
+    // SAFETY: a run begins here, so no reference exists yet.
+    if let Some(scratch) = unsafe { A::scratch() } {
         if is_dropped || is_reported_here(scratch) {
             // Rare packets have their own budget, so that bulk traffic does not hide them.
             let is_rare =

@@ -19,6 +19,8 @@ use crate::scratch::PacketScratch;
 
 /// -EEXIST: the map already has the key (errno.h).
 const EXISTS: i32 = -17;
+/// -ENOENT: the map does not have the key.
+const NOT_FOUND: i32 = -2;
 
 #[inline(always)]
 fn waiting(kind: u8) -> &'static HashMap<FlowKey, FlowValue> {
@@ -61,7 +63,8 @@ pub fn lookup(key: &FlowKey, kind: u8, stage: Stage) -> Option<*mut FlowValue> {
 /// Stores a new flow in place of any older flow with the same key. Returns `false` if that fails.
 #[inline(always)]
 pub fn insert_new(key: &FlowKey, kind: u8, flow: &FlowValue) -> bool {
-    if FLOWS.get_ptr(key).is_some() && FLOWS.remove(key).is_err() {
+    // User space may remove the old flow between the two calls.
+    if FLOWS.get_ptr(key).is_some() && !matches!(FLOWS.remove(key), Ok(()) | Err(NOT_FOUND)) {
         return false;
     }
     remove(key, kind, Stage::Finished);

@@ -4,11 +4,12 @@
 
 use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::flow_state::{Stage, TCP, from_client, from_task, is_control, needs_update, search};
+use skep_ebpf_common::hash::snat_port;
 use skep_ebpf_common::{
     FLOW_MESH, FLOW_VIP, FlowKey, FlowState, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK,
     PublishedValue,
 };
-use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
+use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, Tuple};
 
 use crate::family::Family;
 use crate::maps::{FINISHED_TCP, FRAGMENTS, PORT_SNAT_SEEN, ReadMap};
@@ -281,4 +282,19 @@ pub fn fragment_ports<A: Family>(packet: &mut PacketScratch<A>, network: &Networ
     FRAGMENTS
         .insert(&packet.fragment, &ports, u64::from(BPF_ANY))
         .is_ok()
+}
+
+/// The client port that a flow tries at attempt `number`: the real port first, and then its substitutes.
+#[inline(always)]
+pub fn candidate_port_be<A: Family>(tuple: &Tuple<A>, number: u32) -> u16 {
+    if number == 0 {
+        return tuple.source_port_be;
+    }
+    let dialed_be = tuple.destination_be.digest_be();
+    snat_port(
+        tuple.source_port_be,
+        dialed_be,
+        tuple.destination_port_be,
+        number - 1,
+    )
 }

@@ -37,10 +37,10 @@ macro_rules! global {
             use skep_ebpf_programs::scalar::Scalar;
 
             $crate::global_functions::expose(scratch);
-            Scalar::from_bits(if A::KEY_BIT == 0 {
-                global!(@call u32, "v4" $name [$($skb)?] [$($argument)*] $body)
-            } else {
+            Scalar::from_bits(if A::IS_IPV6 {
                 global!(@call skep_ebpf_common::Address, "v6" $name [$($skb)?] [$($argument)*] $body)
+            } else {
+                global!(@call u32, "v4" $name [$($skb)?] [$($argument)*] $body)
             })
         }
     };
@@ -50,7 +50,8 @@ macro_rules! global {
         extern "C" fn $name($($skb: *mut aya_ebpf::bindings::__sk_buff,)? $($argument: u32,)*) -> u32 {
             use skep_ebpf_common::DropReason;
 
-            match <$family as $crate::family::Family>::scratch() {
+            // SAFETY: the only caller has lent its own reference to this call, through `expose`.
+            match unsafe { <$family as $crate::family::Family>::scratch() } {
                 Some(scratch) => {
                     $body($(&mut $crate::skb::Skb::new($skb),)? scratch, $(Scalar::from_bits($argument),)*)
                         .into_bits()

@@ -78,7 +78,8 @@ use verdict::finish;
 #[inline(always)]
 fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Scratch<A>) -> Verdict) -> i32 {
     let mut skb = Skb::new(context.skb.skb);
-    let verdict = match A::scratch() {
+    // SAFETY: a run begins here, so no reference exists yet.
+    let verdict = match unsafe { A::scratch() } {
         Some(scratch) => {
             let verdict = program(&mut skb, scratch);
             let verdict = history::complete(scratch, verdict);

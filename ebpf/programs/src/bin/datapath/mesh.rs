@@ -187,7 +187,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
         return Verdict::refuse(DropReason::NotLocal);
     }
     // Small packets take the device too, so that they do not overtake large ones.
-    if A::KEY_BIT == 0
+    if !A::IS_IPV6
         && !endpoint.flags.contains(EndpointFlags::LEAF)
         && scratch.reply.return_path == ReturnPath::Mesh
         && scratch.mesh.outer_flags.contains(OuterFlags::LEAF_ONLY)
@@ -211,7 +211,10 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if scratch.mesh.state.action == Action::Open {
         let is_outside_tcp =
             scratch.mesh.origin == u32::from(ORIGIN_UPLINK) && scratch.packet.headers.protocol == TCP;
-        if is_outside_tcp && flood_protection::must_retransmit(&scratch.packet, scratch.port.hash) != 0 {
+        if is_outside_tcp
+            && flood_protection::must_retransmit(&scratch.packet, &mut scratch.handshakes, scratch.port.hash)
+                != 0
+        {
             return Verdict::drop(DropReason::SynFlood);
         }
         set_value(
@@ -239,7 +242,7 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
             found.value.flags = flags;
         }
         if flows::touch_forward(&scratch.packet, found) {
-            flood_protection::record_handshake(&scratch.packet);
+            flood_protection::record_handshake(&scratch.packet, &mut scratch.handshakes);
         }
     }
     scratch.packet.to = Tuple {

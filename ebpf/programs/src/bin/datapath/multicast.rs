@@ -25,7 +25,7 @@ use crate::{flows, multicast_replies, policy};
 /// broadcast MAC address needs a lookup.
 #[inline(always)]
 pub fn is_subnet_broadcast<A: Family>(skb: &Skb, scratch: &Scratch<A>) -> bool {
-    A::KEY_BIT == 0
+    !A::IS_IPV6
         && skb.is_broadcast()
         && BROADCAST_ADDRESSES
             .get_ptr(endpoint_key(

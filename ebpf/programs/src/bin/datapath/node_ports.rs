@@ -71,5 +71,5 @@ fn is_node<A: Family>(address_be: A) -> bool {
     LOCAL_ADDRESSES.read(address).is_some()
         || NODE_ADDRESSES.read(address).is_some()
         // `LOCAL_ADDRESSES` may lack the IPv6 addresses.
-        || A::KEY_BIT != 0 && OWN_ADDRESSES.read(address).is_some()
+        || A::IS_IPV6 && OWN_ADDRESSES.read(address).is_some()
 }

@@ -42,9 +42,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
             ETHERTYPE_ROUTES if is_mesh_encrypted(peer) != encrypted => {
                 Verdict::drop(DropReason::EncryptionMismatch)
             }
-            ETHERTYPE_ROUTES if A::KEY_BIT == 0 && vni == mesh_vni() => {
-                flow_routes::receive(skb, scratch, peer)
-            }
+            ETHERTYPE_ROUTES if !A::IS_IPV6 && vni == mesh_vni() => flow_routes::receive(skb, scratch, peer),
             _ => Verdict::drop(DropReason::UnsupportedProtocol),
         };
     }
@@ -59,7 +57,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
             return Verdict::drop(DropReason::EncryptionMismatch);
         }
         let verdict = from_mesh(skb, scratch, &ethernet, vni == mesh_vni(), peer);
-        if A::KEY_BIT == 0
+        if !A::IS_IPV6
             && scratch.mesh.outer_flags.contains(OuterFlags::SAVED)
             && (verdict == Verdict::TO_DEVICE || verdict == Verdict::TO_TUNNEL || verdict.needs_reply())
         {
@@ -69,7 +67,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     scratch.network.vni = vni;
     let verdict = from_network(skb, scratch, peer);
-    if A::KEY_BIT == 0
+    if !A::IS_IPV6
         && (verdict == Verdict::drop(DropReason::NoSuchEndpoint)
             || verdict == Verdict::drop(DropReason::PeerSpoofed))
     {
@@ -82,7 +80,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 #[inline(always)]
 fn sender<A: Family>(skb: &Skb, scratch: &mut Scratch<A>, encrypted: bool) -> Option<(u32, u32)> {
     let outer = fast_path::take_outer_header();
-    if A::KEY_BIT == 0 {
+    if !A::IS_IPV6 {
         scratch.mesh.outer_flags = outer.map_or(OuterFlags::empty(), |outer| outer.flags);
     }
     if let Some(outer) = outer {
@@ -237,7 +235,7 @@ fn from_mesh<A: Family>(
     // A direct path does not carry the cursor's version, so a packet that took one returns with 0. The port
     // was settled then, which makes the current version the right one.
     let state = &mut scratch.mesh.state;
-    if A::KEY_BIT == 0
+    if !A::IS_IPV6
         && state.action == Action::Miss
         && state.cursor.phase == phase::FIRST
         && state.cursor.version == 0

@@ -18,7 +18,7 @@
 //! costs one array read.
 
 use skep_ebpf_common::flow_state::is_closed;
-use skep_ebpf_common::hash::{SNAT_PORTS, snat_port};
+use skep_ebpf_common::hash::SNAT_PORTS;
 use skep_ebpf_common::{Address, DropReason, FLOW_VIP, FlowFlags, FlowValue};
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, Tuple, UDP};
 use skep_ebpf_programs::scalar::Scalar;
@@ -95,16 +95,7 @@ fn search_ports<A: Family>(scratch: &mut Scratch<A>) -> Search {
             break;
         }
         let tuple = &packet.headers.tuple;
-        let port_be = if number == 0 {
-            tuple.source_port_be
-        } else {
-            snat_port(
-                tuple.source_port_be,
-                tuple.destination_be.digest_be(),
-                tuple.destination_port_be,
-                number - 1,
-            )
-        };
+        let port_be = flows::candidate_port_be(tuple, number);
         packet.key.client_port_be = port_be;
         match classify(packet) {
             Search::Found => return Search::Found,

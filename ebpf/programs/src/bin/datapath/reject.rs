@@ -145,11 +145,11 @@ fn make_error<A: Family>(
     let about_error = headers.form == FORM_ERROR || (headers.protocol == A::ICMP && !is_echo);
     // An IPv6 fragment header counts as an option, which normally prevents a response. A first fragment is
     // exempt, because it has no offloaded checksum whose offset would have to move.
-    let is_fragment = A::KEY_BIT != 0 && headers.form == FORM_FIRST_FRAGMENT;
+    let is_fragment = A::IS_IPV6 && headers.form == FORM_FIRST_FRAGMENT;
     if (has_options(headers) && !is_fragment) || about_error || headers.form == FORM_LATER_FRAGMENT {
         return Err(AccessError);
     }
-    if A::KEY_BIT == 0 {
+    if !A::IS_IPV6 {
         write_error::<A, QUOTED>(skb, headers, reply, error, source_be)
     } else if is_fragment {
         write_error::<A, QUOTED_FRAGMENT>(skb, headers, reply, error, source_be)

@@ -130,7 +130,7 @@ fn receive<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, peer: u32, otherw
 fn check_policy<A: Family>(scratch: &mut Scratch<A>, sender_be: A, hop_be: A, local: LocalEnds) -> Verdict {
     // Router containers forward only IPv4. The IPv6 instance of this generic function is compiled but never
     // used, and the early return keeps it within the stack limit.
-    if A::KEY_BIT != 0 {
+    if A::IS_IPV6 {
         return Verdict::drop(DropReason::UnsupportedProtocol);
     }
     if !flows::fragment_ports(&mut scratch.packet, &scratch.network) {

@@ -25,7 +25,8 @@ pub fn trace_v6(context: TcContext) -> i32 {
 #[inline(always)]
 fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
-    if let Some(scratch) = A::scratch() {
+    // SAFETY: a run begins here, so no reference exists yet.
+    if let Some(scratch) = unsafe { A::scratch() } {
         log_packet(context, &skb, scratch);
         log_verdict(context, &skb, scratch);
         clear_sampled_fields(scratch);

@@ -45,7 +45,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if read_headers(skb, &mut scratch.packet) == 0 {
         return Verdict::PASS;
     }
-    if A::KEY_BIT != 0 && scratch.packet.headers.protocol == A::ICMP {
+    if A::IS_IPV6 && scratch.packet.headers.protocol == A::ICMP {
         let verdict = neighbour::from_uplink(skb);
         if verdict != Verdict::UNDECIDED {
             return verdict;
@@ -135,7 +135,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     }
     if docker_user::applies(&scratch.port, &scratch.packet.headers) {
         // The firewall returns only IPv4 packets to the data plane.
-        if A::KEY_BIT != 0 {
+        if A::IS_IPV6 {
             return Verdict::refuse(DropReason::NotAllowed);
         }
         skb.set_mark(UNFILTERED_MARK);
