@@ -1,12 +1,13 @@
 //! Tests the planner with a simulated Docker Engine. The planner must converge from any state, even if it is
 //! interrupted after any action.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use skep_model::{
     Annotations, Assignments, ContainerSpec, EndedTaskAssignment, NetworkAttachment, NetworkId, PortConfig,
-    TaskId, TaskSpec,
+    PublishMode, TaskId, TaskSpec,
 };
 
 use super::*;
