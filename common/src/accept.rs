@@ -52,7 +52,8 @@ pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
 }
 
 /// Spawns a handler in `tasks` for each connection, until this future is dropped. The handler gets the stream
-/// and the client's address.
+/// and the client's address. The stream has `TCP_NODELAY`: a response's second write would otherwise wait for the
+/// client's delayed ACK, for 40 ms.
 pub async fn accept<F>(
     listener: &TcpListener,
     tasks: &mut JoinSet<()>,
@@ -69,6 +70,9 @@ where
                 }
             }
             (stream, client) = next_connection(listener) => {
+                if let Err(error) = stream.set_nodelay(true) {
+                    tracing::warn!(error = %chain(&error), "set TCP_NODELAY");
+                }
                 tasks.spawn(handler(stream, client.ip().to_canonical()));
                 // Let the other async tasks run. During a flood, a connection that was evicted to make room
                 // then closes before the next connection is accepted.
@@ -96,6 +100,22 @@ mod tests {
                 0..3 => Err(io::Error::other("too many open files")),
                 _ => Ok(()),
             })
+        }
+    }
+
+    #[tokio::test]
+    async fn handlers_write_without_delay() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let handler = |stream: TcpStream, _| {
+            sender.send(stream.nodelay().unwrap()).unwrap();
+            ready(())
+        };
+        let mut tasks = JoinSet::new();
+        tokio::select! {
+            _ = accept(&listener, &mut tasks, handler) => {}
+            has_no_delay = received.recv() => assert_eq!(has_no_delay, Some(true)),
         }
     }
 

@@ -181,7 +181,6 @@ struct Connection<'a> {
 
 impl Connection<'_> {
     async fn run(&self, stream: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<()> {
-        stream.set_nodelay(true)?;
         let Some(tls) = tls else {
             return self.serve_queries(stream).await;
         };

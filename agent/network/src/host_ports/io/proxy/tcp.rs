@@ -87,7 +87,6 @@ impl Connection {
             empty => {
                 let container = TcpStream::connect(target.address().await?).await?;
                 SockRef::from(&self.client).set_keepalive(true)?;
-                self.client.set_nodelay(true)?;
                 container.set_nodelay(true)?;
                 empty.insert(container)
             }
