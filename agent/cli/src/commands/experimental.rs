@@ -105,7 +105,7 @@ pub const FEATURES: &[Feature] = &[
 
 /// Whether a command such as `skep volume failover`, or an option such as `skep flows --since`, is
 /// experimental.
-pub fn contains(path: &str) -> bool {
+fn contains(path: &str) -> bool {
     let path = path.trim_start_matches("skep ");
     let mut listed = FEATURES.iter().flat_map(|feature| feature.commands);
     listed.any(|name| {

@@ -1,5 +1,5 @@
-//! Generates the schema of `--format json` and `docs/reference/json.md` from the types in `json/`. A change of
-//! those types fails the test until `UPDATE_GOLDEN=1` rewrites both files.
+//! Generates the schema of `--format json` from the types in `json/`. A change of those types fails the test
+//! until `UPDATE_GOLDEN=1` rewrites the schema.
 
 use std::collections::BTreeSet;
 
@@ -9,32 +9,9 @@ use serde_json::{Map, Value, json};
 use skep_client::output::Document;
 use skep_model::api::finding::FindingId;
 
-use super::{all_commands, assert_golden, escape};
-use crate::commands::experimental::{self, MARK};
+use super::{all_commands, assert_golden};
 use crate::commands::{from_json, json as types};
 
-const INTRODUCTION: &str = "# JSON output
-
-<!-- Generated from agent/cli/src/commands/json/. To update: UPDATE_GOLDEN=1 cargo test -p skep reference -->
-
-To use a command's output in a script, add `--format json`:
-
-```sh
-skep status --format json | jq -r '.findings[].text'
-```
-
-Every field is always present. A later version [may add fields and values](compatibility.md#stable-names), so ignore those that you do not know. \
-Texts such as `text`, `reason` and `error` are for people, and their wording may change.
-
-- A command prints one document. An empty list is `[]`, never `null`. `skep stats` measures once, and exits.
-- `skep flows` is the exception: it prints one object on each line, and nothing if it sees no traffic.
-- Errors and progress go to standard error, as text. A command that fails exits with 1, and prints no JSON. \
-Only `skep doctor`, `skep status --check` and `skep version` print their document and may still exit with 1. Wrong arguments give the exit code 2.
-
-[The JSON Schema](json.schema.json) has one property for each command. To validate an output, wrap it as in `{\"skep status\": OUTPUT}`. \
-`skep migrate status` has [its own schema](migrate-status.schema.json). \
-`skep volume inspect` prints volumes as Docker does.
-";
 /// The commands whose JSON is not defined in `json/`.
 const OTHERS: [&str; 2] = ["skep migrate status", "skep volume inspect"];
 
@@ -123,63 +100,9 @@ fn schema() -> Value {
     })
 }
 
-/// Describes a type in Markdown, such as `array of string or null`.
-fn type_name(schema: &Value) -> String {
-    if let Some(reference) = schema["$ref"].as_str() {
-        let name = reference.trim_start_matches("#/definitions/");
-        return format!("[{name}](#{})", name.to_lowercase());
-    }
-    let choices = ["allOf", "anyOf", "type"]
-        .iter()
-        .find_map(|key| schema[key].as_array());
-    match (choices, schema.as_str().or(schema["type"].as_str())) {
-        (Some(choices), _) => Vec::from_iter(choices.iter().map(type_name)).join(" or "),
-        (None, Some("array")) => format!("array of {}", type_name(&schema["items"])),
-        (None, name) => name.unwrap().to_string(),
-    }
-}
-
-fn page(schema: &Value) -> String {
-    let description = |schema: &Value| escape(schema["description"].as_str().unwrap_or_default());
-    let mut page = format!("{INTRODUCTION}\n## Commands\n\n| command | output |\n|---|---|\n");
-    for (command, output) in schema["properties"].as_object().unwrap() {
-        let mark = if experimental::contains(command) { MARK } else { "" };
-        let name = format!("`{command}` {mark}");
-        page.push_str(&format!("| {} | {} |\n", name.trim_end(), type_name(output)));
-    }
-    page.push_str("\n## Types\n");
-    for (name, definition) in schema["definitions"].as_object().unwrap() {
-        page.push_str(&format!("\n### {name}\n"));
-        if definition["description"].is_string() {
-            page.push_str(&format!("\n{}\n", description(definition)));
-        }
-        if let Some(values) = definition["enum"].as_array() {
-            let values = Vec::from_iter(
-                values
-                    .iter()
-                    .map(|value| format!("`{}`", value.as_str().unwrap())),
-            );
-            page.push_str(&format!("\nOne of {}.\n", values.join(", ")));
-        }
-        if let Some(fields) = definition["properties"].as_object() {
-            page.push_str("\n| field | type | meaning |\n|---|---|---|\n");
-            for (name, field) in fields {
-                page.push_str(&format!(
-                    "| `{name}` | {} | {} |\n",
-                    type_name(field),
-                    description(field)
-                ));
-            }
-        }
-    }
-    page
-}
-
 #[test]
-fn the_schema_and_its_page_are_up_to_date() {
-    let schema = schema();
-    assert_golden("docs/reference/json.schema.json", &format!("{schema:#}\n"));
-    assert_golden("docs/reference/json.md", &page(&schema));
+fn the_schema_is_up_to_date() {
+    assert_golden("docs/reference/json.schema.json", &format!("{:#}\n", schema()));
 }
 
 #[test]
