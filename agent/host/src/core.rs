@@ -7,6 +7,7 @@ pub mod disk_space;
 pub mod dockerd;
 pub mod iptables;
 pub mod nat_addresses;
+pub mod nft;
 pub mod node_addresses;
 pub mod prometheus;
 pub mod unit_environment;

@@ -5,5 +5,6 @@ pub mod containerd;
 pub mod dockerd;
 pub mod firewall;
 pub mod process_memory;
+pub mod process_stat;
 pub mod system;
 pub mod systemd;

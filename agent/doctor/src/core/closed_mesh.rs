@@ -4,6 +4,7 @@
 
 use serde_json::Value;
 use skep_host::core::iptables::{GATEWAY_BRIDGE, is_docker_bridge};
+use skep_host::core::nft::chains;
 use skep_model::api::advice::Advice;
 use skep_model::{Assignments, PortConfig, PublishMode};
 use skep_network::core::ports::{Port, ports_in_mode, protocol_name};
@@ -44,8 +45,9 @@ pub fn forwarded_ports(assignments: &Assignments, proxies_host_ports: bool) -> V
 /// Describes the problem if all `ports` are closed on all of the host's `interfaces` that face clients.
 /// `filters` is the output of `iptables-save -t filter`, for each variant of iptables.
 pub fn problem(ruleset: &Value, filters: &[String], interfaces: &[String], ports: &[Port]) -> Option<String> {
-    let mut objects = ruleset["nftables"].as_array().into_iter().flatten();
-    let passes_forward = objects.any(|object| object["chain"]["name"] == MESH_FORWARD_CHAIN);
+    let passes_forward = chains(ruleset)
+        .iter()
+        .any(|chain| chain.name == MESH_FORWARD_CHAIN);
     let filters = if passes_forward { filters } else { &[] };
     let is_internal = |name: &str| is_docker_bridge(name) || name.starts_with(NAME_PREFIX);
     let mut rule = None;

@@ -4,46 +4,35 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skep_host::core::nft;
 
 use super::firewall_verdict::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
 /// Returns the tables, keyed by `family name`. Includes only the families that IPv4 packets traverse.
 pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
     let mut tables: BTreeMap<String, Table> = BTreeMap::new();
-    let objects = ruleset["nftables"].as_array().into_iter().flatten();
-    for object in objects.clone() {
-        let chain = &object["chain"];
-        let rule = &object["rule"];
-        if let Some((table, name)) = table_and_chain(chain, "name") {
-            let drops = chain["policy"] == "drop";
-            let parsed = Chain {
-                hook: (chain["type"] == "filter").then(|| str_field(chain, "hook").to_string()),
-                drop_policy: drops.then(|| format!("the policy of chain {name} in nftables table {table}")),
-                rules: Vec::new(),
-            };
-            tables.entry(table).or_default().insert(name, parsed);
-        } else if let Some((table, name)) = table_and_chain(rule, "chain") {
-            let text = format!("a rule of chain {name} in nftables table {table}");
-            let chain = tables.entry(table).or_default().entry(name).or_default();
-            chain.rules.extend(parse_rule(&rule["expr"], &text, packet));
+    for chain in nft::chains(ruleset) {
+        if !["ip", "inet"].contains(&chain.family) {
+            continue;
         }
+        let table = format!("{} {}", chain.family, chain.table);
+        let place = format!("chain {} in nftables table {table}", chain.name);
+        let text = format!("a rule of {place}");
+        let rules = chain.rules.iter().map(|rule| &rule["expr"]);
+        let parsed = Chain {
+            hook: (chain.kind == "filter").then(|| chain.hook.to_string()),
+            drop_policy: (chain.policy == "drop").then(|| format!("the policy of {place}")),
+            rules: rules.flat_map(|rule| parse_rule(rule, &text, packet)).collect(),
+        };
+        tables
+            .entry(table)
+            .or_default()
+            .insert(chain.name.to_string(), parsed);
     }
-    for (table, flags) in objects.map(|one| (&one["table"], &one["table"]["flags"])) {
-        // nft 1.0.6 prints an arbitrary string for a single flag, so an unknown one may mean `dormant`.
-        let is_unknown = flags.is_string() && flags != "owner" && flags != "persist";
-        if is_unknown || matches!(flags, Value::Array(all) if all.contains(&Value::from("dormant"))) {
-            tables.remove(&["family", "name"].map(|key| str_field(table, key)).join(" "));
-        }
+    for (family, name) in nft::dormant_tables(ruleset) {
+        tables.remove(&format!("{family} {name}"));
     }
     tables
-}
-
-/// Returns the names of the object's table and chain. `chain_key` is the field with the chain's name.
-fn table_and_chain(object: &Value, chain_key: &str) -> Option<(String, String)> {
-    let family = object["family"].as_str()?;
-    let table = format!("{family} {}", str_field(object, "table"));
-    let chain = str_field(object, chain_key).to_string();
-    ["ip", "inet"].contains(&family).then_some((table, chain))
 }
 
 fn str_field<'a>(object: &'a Value, key: &str) -> &'a str {

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::Context;
-use serde_json::Value;
-use skep_host::io::firewall::{iptables_save, run};
+use skep_host::io::firewall::{iptables_save, terse_ruleset};
 use skep_host::io::{dockerd, system};
 use skep_model::Assignments;
 use tokio::task::spawn_blocking;
@@ -20,9 +18,7 @@ pub async fn find_problem(assignments: Arc<Assignments>) -> anyhow::Result<Optio
     if ports.is_empty() {
         return Ok(None);
     }
-    // `--terse` omits the elements of sets, of which a blocklist can have millions.
-    let listed = run("nft", &["--json", "--terse", "list", "ruleset"]).await?;
-    let ruleset: Value = serde_json::from_str(&listed.context("nft is not installed")?)?;
+    let ruleset = terse_ruleset().await?;
     let filters = iptables_save().await?;
     let mut interfaces = system::interfaces()?;
     interfaces.retain(|interface| interface.addresses.iter().any(|address| address.is_ipv4()));

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use skep_common::{FileContext, FileError, default_if_not_found, text_file};
 
+use super::process_stat;
 use crate::core::dockerd::{CommandLine, DAEMON_JSON, Settings, StartSettings};
 
 const PID_FILE: &str = "/run/docker.pid";
@@ -122,11 +123,8 @@ fn read_file(command: &CommandLine) -> Result<String, FileError> {
     default_if_not_found(text_file::read(path)).on_file("read", path)
 }
 
-/// The start time is field 22 of proc_pid_stat(5). Field 2 is the name, which may contain any bytes.
 fn start_ticks(pid: u32) -> Option<u64> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()
+    Some(process_stat::read(pid).ok()?.starttime)
 }
 
 #[cfg(test)]

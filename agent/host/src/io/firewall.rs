@@ -3,12 +3,13 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::core::iptables::{ListedChain, Listing};
+use crate::core::nft;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -51,6 +52,17 @@ pub async fn ruleset() -> anyhow::Result<Value> {
         Some(text) => serde_json::from_str(&text).context("read what nft prints"),
         None => Ok(Value::Null),
     }
+}
+
+/// Like [`ruleset`], but without the elements of sets, of which a blocklist can have millions.
+///
+/// # Errors
+/// Fails if `nft` is missing, fails, or prints an unknown format.
+pub async fn terse_ruleset() -> anyhow::Result<Value> {
+    let listed = run("nft", &["--json", "--terse", "list", "ruleset"]).await?;
+    let ruleset = serde_json::from_str(&listed.context("nft is not installed")?)?;
+    ensure!(nft::is_listing(&ruleset), "nft prints an unknown format");
+    Ok(ruleset)
 }
 
 /// Returns a command's output, or `None` if the command is not installed.

@@ -4,32 +4,24 @@
 use std::fs::{read_dir, read_to_string};
 
 use nix::sys::statvfs::statvfs;
+use skep_host::io::process_stat;
 
 use super::core::node::ProcessStats;
 use super::core::node_exporter::HostStats;
-use crate::stats::core::{parse_stat_field, parse_value};
+use crate::stats::core::parse_value;
 use crate::stats::io::disks;
 
-/// Numbers of fields in proc_pid_stat(5). Their unit is ticks.
-const USER_TIME: usize = 14;
-const SYSTEM_TIME: usize = 15;
-const START_TIME: usize = 22;
 const TICKS_PER_SECOND: u64 = 100;
 
 /// Returns when a process started, in Unix time. Returns `None` if the process has ended.
 pub fn start_time(host: &HostStats, pid: i64) -> Option<i64> {
-    let stat = read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let since_boot = parse_stat_field(&stat, START_TIME)? / TICKS_PER_SECOND;
+    let since_boot = process_stat::read(pid).ok()?.starttime / TICKS_PER_SECOND;
     i64::try_from(parse_value(&host.stat, "btime")? + since_boot).ok()
 }
 
 /// Reads the agent's own resource usage. Values that cannot be read are 0.
 pub fn process() -> ProcessStats {
-    let stat = read_to_string("/proc/self/stat").unwrap_or_default();
-    let ticks: u64 = [USER_TIME, SYSTEM_TIME]
-        .iter()
-        .filter_map(|field| parse_stat_field(&stat, *field))
-        .sum();
+    let ticks = process_stat::read("self").map_or(0, |stat| stat.utime + stat.stime);
     let status = read_to_string("/proc/self/status").unwrap_or_default();
     ProcessStats {
         cpu: ticks as f64 / TICKS_PER_SECOND as f64,

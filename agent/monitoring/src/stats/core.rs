@@ -9,13 +9,6 @@ pub fn parse_value(text: &str, name: &str) -> Option<u64> {
     found.next()?.1.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// Parses a numeric field of `/proc/PID/stat`. `number` is the field's number in proc_pid_stat(5), at least 4.
-pub fn parse_stat_field(stat: &str, number: usize) -> Option<u64> {
-    // The process name may contain spaces, so parsing starts after it, at field 3.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    fields.split(' ').nth(number - 3)?.parse().ok()
-}
-
 /// Bytes read and written: sums of all devices in `io.stat` or in `blkio.throttle.io_service_bytes`.
 pub fn parse_io_bytes(text: &str) -> (u64, u64) {
     let mut sums = (0, 0);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use skep_common::{FileError, disk};
 use skep_docker::core::container::{Container, Health, Phase};
 use skep_docker::task_files::TaskFiles;
+use skep_host::io::process_stat::{self, Stat};
 use tokio::time::{sleep, timeout};
 
 /// The name of a [`Record`] in its task's directory.
@@ -33,13 +34,6 @@ struct Record {
     stop_signal: String,
 }
 
-/// Some fields of `/proc/PID/stat`, see proc_pid_stat(5).
-struct Stat {
-    started_at: u64,
-    /// Whether the process only waits to be reaped. The main thread alone may be a zombie earlier.
-    is_zombie: bool,
-}
-
 impl Process {
     /// Returns `None` unless the process exists and its cgroup is named after the container.
     ///
@@ -49,12 +43,17 @@ impl Process {
         let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 1) else {
             return Ok(None);
         };
-        let found = read_stat(pid).and_then(|Stat { started_at, .. }| {
-            let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
-            Ok(groups
-                .contains(container_id)
-                .then_some(Process { pid, started_at }))
-        });
+        let found = process_stat::read(pid).and_then(
+            |Stat {
+                 starttime: started_at,
+                 ..
+             }| {
+                let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+                Ok(groups
+                    .contains(container_id)
+                    .then_some(Process { pid, started_at }))
+            },
+        );
         found.or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })
     }
 
@@ -70,8 +69,9 @@ impl Process {
 
     /// Whether the process is known to have ended.
     pub fn has_ended(self) -> bool {
-        match read_stat(self.pid) {
-            Ok(stat) => stat.is_zombie || stat.started_at != self.started_at,
+        match process_stat::read(self.pid) {
+            // A zombie with more threads is a process whose main thread has ended.
+            Ok(stat) => (stat.state, stat.num_threads) == ('Z', 1) || stat.starttime != self.started_at,
             Err(error) => is_gone(&error),
         }
     }
@@ -152,18 +152,6 @@ pub fn stop_signal(text: &str) -> Signal {
 /// Whether an error of procfs means that the process does not exist. ESRCH comes if it ends during the read.
 fn is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(Errno::ESRCH as i32)
-}
-
-fn read_stat(pid: i32) -> io::Result<Stat> {
-    let bytes = fs::read(format!("/proc/{pid}/stat"))?;
-    let text = String::from_utf8_lossy(&bytes);
-    // The process's name is in parentheses, and may contain any character.
-    let fields = Vec::from_iter(text.rsplit(')').next().unwrap_or_default().split_whitespace());
-    let started_at = fields.get(19).and_then(|ticks| ticks.parse().ok());
-    Ok(Stat {
-        started_at: started_at.ok_or(io::ErrorKind::InvalidData)?,
-        is_zombie: (fields[0], fields[17]) == ("Z", "1"),
-    })
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skep_host::core::iptables::{GATEWAY_BRIDGE, ListedRule, Listing, is_docker_bridge};
+use skep_host::core::nft::{self, NftChain};
 
 use crate::firewall::core::nft_listing;
 
@@ -128,31 +129,22 @@ fn is_own(table: &str, chain: &str, rule: &ListedRule) -> bool {
 }
 
 fn parse_nftables(ruleset: &Value) -> Chains {
-    fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-        object[field].as_str().unwrap_or_default()
-    }
-    let key = |object: &Value, chain_field: &str| {
-        let table = format!("{} {}", text(object, "family"), text(object, "table"));
-        (table, text(object, chain_field).to_string())
-    };
-    let mut chains = Chains::new();
-    for object in ruleset["nftables"].as_array().into_iter().flatten() {
-        if let Some(listed) = object.get("chain") {
-            let chain = chains.entry(key(listed, "name")).or_default();
-            chain.has_drop_policy = listed["policy"] == "drop";
-            chain.is_passed = listed["type"] != "nat"
+    let parse = |listed: NftChain| {
+        let chain = Chain {
+            is_passed: listed.kind != "nat"
                 && matches!(
-                    (text(listed, "family"), text(listed, "hook")),
+                    (listed.family, listed.hook),
                     ("netdev" | "inet", "ingress")
                         | ("bridge", "prerouting" | "input")
                         | ("ip" | "inet", "prerouting" | "forward" | "postrouting")
-                );
-        } else if let Some(rule) = object.get("rule") {
-            let chain = chains.entry(key(rule, "chain")).or_default();
-            chain.rules.push(nft_listing::read_rule(rule));
-        }
-    }
-    chains
+                ),
+            has_drop_policy: listed.policy == "drop",
+            rules: listed.rules.into_iter().map(nft_listing::read_rule).collect(),
+        };
+        let table = format!("{} {}", listed.family, listed.table);
+        ((table, listed.name.to_string()), chain)
+    };
+    nft::chains(ruleset).into_iter().map(parse).collect()
 }
 
 fn parse_iptables(saved: &str) -> Chains {

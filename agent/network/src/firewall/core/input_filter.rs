@@ -2,6 +2,7 @@
 //! the clients of docker-proxy. On such a host, Skep leaves the same clients to its own proxy (`host_ports/`).
 
 use serde_json::Value;
+use skep_host::core::nft;
 
 /// The address families whose incoming packets another program's rules may refuse.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -17,28 +18,17 @@ const ALL: InputFilters = InputFilters {
 
 /// Reads the output of `nft --json list ruleset`. Returns `None` for an unknown format.
 pub fn in_nftables(ruleset: &Value) -> Option<InputFilters> {
-    let objects = ruleset["nftables"].as_array()?;
-    let all = |kind| objects.iter().filter_map(move |object| object.get(kind));
-    let may_refuse = |chain: &&Value| {
-        let is_member = |rule: &&Value| {
-            (&rule["family"], &rule["table"], &rule["chain"])
-                == (&chain["family"], &chain["table"], &chain["name"])
-        };
-        let mut rules = all("rule").filter(is_member);
-        chain["policy"] == "drop" || rules.any(|rule| !accepts(rule))
-    };
-    let is_own = |chain: &&Value| {
-        chain["table"]
-            .as_str()
-            .is_some_and(|name| name.starts_with("skep"))
-    };
-    let chains = all("chain").filter(|chain| chain["hook"] == "input" && chain["type"] == "filter");
-    let chains = Vec::from_iter(chains.filter(|chain| !is_own(chain)).filter(may_refuse));
+    let mut chains = nft::chains(ruleset);
+    chains.retain(|chain| {
+        let may_refuse = || chain.policy == "drop" || chain.rules.iter().any(|rule| !accepts(rule));
+        (chain.hook, chain.kind) == ("input", "filter") && !chain.table.starts_with("skep") && may_refuse()
+    });
     let covers = |family: &str| {
-        let mut families = chains.iter().map(|chain| &chain["family"]);
-        families.any(|other| other == family || other == "inet")
+        chains
+            .iter()
+            .any(|chain| [family, "inet"].contains(&chain.family))
     };
-    Some(InputFilters {
+    nft::is_listing(ruleset).then(|| InputFilters {
         ipv4: covers("ip"),
         ipv6: covers("ip6"),
     })

@@ -9,6 +9,7 @@
 
 use serde_json::Value;
 use skep_host::core::iptables::{ListedChain, ListedRule};
+use skep_host::core::nft;
 use skep_model::GWBRIDGE;
 
 use crate::firewall::core::docker_user::{accept_rule, jump_rule};
@@ -18,8 +19,13 @@ use crate::links::core::interfaces::{HOST_NAME, NAME_PREFIX};
 
 /// Reads the output of `nft --json list chain` for `chain`.
 pub fn read_chain(chain: Chain, listing: &Value) -> ListedChain {
-    let objects = || listing["nftables"].as_array().into_iter().flatten();
-    let mut rules = Vec::from_iter(objects().filter_map(|object| object.get("rule")).map(read_rule));
+    let chains = nft::chains(listing);
+    let mut rules = Vec::from_iter(
+        chains
+            .iter()
+            .flat_map(|chain| &chain.rules)
+            .map(|rule| read_rule(rule)),
+    );
     // The administrator's rules for Skep's interfaces may look like Skep's, which come later. Without this
     // step, every check would take them for duplicates, and fail to delete them.
     for own in Chain::Forward.rules() {
@@ -34,9 +40,8 @@ pub fn read_chain(chain: Chain, listing: &Value) -> ListedChain {
     ListedChain {
         table: "filter".to_string(),
         name: chain.name().to_string(),
-        policy: objects()
-            .find_map(|object| object["chain"]["policy"].as_str())
-            .map(str::to_uppercase),
+        policy: (chains.iter().find(|chain| !chain.policy.is_empty()))
+            .map(|chain| chain.policy.to_uppercase()),
         rules,
     }
 }

@@ -1,10 +1,9 @@
 //! Lists the host's nftables and iptables-legacy rules for `core/foreign_rules.rs`. An inbound IPsec policy counts
 //! as such a rule, because the kernel checks it only for the packets that it forwards or delivers.
 
-use anyhow::{Context, ensure};
-use serde_json::Value;
+use anyhow::Context;
 use skep_host::io::dockerd;
-use skep_host::io::firewall::run;
+use skep_host::io::firewall::{run, terse_ruleset};
 
 use crate::firewall::core::detour::Search;
 use crate::firewall::core::foreign_rules::{docker_filters_gwbridge, in_legacy_tables, in_nftables};
@@ -19,10 +18,7 @@ pub async fn search() -> Search {
 }
 
 async fn try_search() -> anyhow::Result<Search> {
-    // `--terse` omits the elements of sets, of which a blocklist can have millions.
-    let listed = run("nft", &["--json", "--terse", "list", "ruleset"]).await?;
-    let ruleset: Value = serde_json::from_str(&listed.context("nft is not installed")?)?;
-    ensure!(ruleset["nftables"].is_array(), "nft prints an unknown format");
+    let ruleset = terse_ruleset().await?;
     let chain = match in_nftables(&ruleset) {
         Some(chain) => Some(chain),
         // The kernel then refuses the clients, as in Swarm.
