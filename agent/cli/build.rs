@@ -1,8 +1,8 @@
 //! Lists the third-party dependencies of all programs with their versions and licences, for `skep licences`.
-//! Also sets the linker options of release builds.
+//! Also runs the build script that all programs share.
 
-#[path = "../../common/process/link_options.rs"]
-mod link_options;
+#[path = "../../common/process/program_build.rs"]
+mod program_build;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -19,7 +19,7 @@ fn main() -> Result<()> {
     for file in ["build.rs", "../../Cargo.lock"] {
         println!("cargo::rerun-if-changed={file}");
     }
-    link_options::main()?;
+    program_build::main()?;
     list_dependencies()
 }
 

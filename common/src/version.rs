@@ -1,8 +1,8 @@
 //! The version of the running build.
 //!
-//! `cargo xtask package` passes it to the compiler in `SKEP_BUILD_VERSION`. Every other build has the version
-//! in `Cargo.toml`. The programs' `main` functions read the variable, and not this crate, so that a new version
-//! recompiles no library.
+//! The compiler gets it in `SKEP_BUILD_VERSION`, from xtask or from `common/process/program_build.rs`. A debug
+//! build has the version in `Cargo.toml`. The programs' `main` functions read the variable, and not this crate, so
+//! that a new version recompiles no library.
 
 use std::sync::OnceLock;
 

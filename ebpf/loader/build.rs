@@ -1,8 +1,10 @@
-//! Embeds the eBPF programs that `cargo xtask build-ebpf` compiled.
+//! Embeds the eBPF programs: those that `cargo xtask build-ebpf` compiled, or else the stored ones.
 //!
-//! If the programs are missing or older than their sources, a debug build embeds an empty object, so that
-//! plain cargo commands work in a fresh clone. Such an agent refuses to start (`check_programs`). A release
-//! build fails, and so does a build with `SKEP_REQUIRE_EBPF` set.
+//! An object that does not match its sources is never embedded: it would load, and then fail because its maps
+//! differ. Without a matching object, a release build fails. A debug build embeds an empty object, and its agent
+//! refuses to start (`check_programs`). With `SKEP_REQUIRE_EBPF`, only a compiled object counts.
+
+mod stored_object;
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -10,26 +12,32 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{env, io};
 
+use walkdir::{DirEntry, WalkDir};
+
 fn main() -> Result<(), Box<dyn Error>> {
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../..");
     let output = root.join("target/ebpf");
     let mut object = output.join("skep-datapath.o");
-    let sources = [root.join("ebpf/common/src"), root.join("ebpf/programs/src")];
+    let sources = stored_object::SOURCES.map(|directory| root.join(directory));
     // Cargo treats a missing path as changed, and would then recompile the agent in every build.
     let watched = if object.exists() || create_unchanged(&output).is_err() {
         &object
     } else {
         &output
     };
-    for path in sources.iter().chain([watched]) {
+    for path in sources.iter().chain([watched, &root.join(stored_object::HASH)]) {
         println!("cargo::rerun-if-changed={}", path.display());
     }
     if let Err(reason) = check_fresh(&object, &sources) {
-        if env::var("PROFILE")? == "release" || env::var_os("SKEP_REQUIRE_EBPF").is_some() {
+        let must_compile = env::var_os("SKEP_REQUIRE_EBPF").is_some();
+        if !must_compile && stored_object::is_current(&root)? {
+            object = root.join(stored_object::OBJECT);
+        } else if must_compile || env::var("PROFILE")? == "release" {
             println!("cargo::error={reason}: run `cargo xtask build-ebpf`");
+        } else {
+            object = PathBuf::from(env::var("OUT_DIR")?).join("empty.o");
+            File::create(&object)?;
         }
-        object = PathBuf::from(env::var("OUT_DIR")?).join("empty.o");
-        File::create(&object)?;
     }
     println!("cargo::rustc-env=SKEP_DATAPATH_OBJECT={}", object.display());
     Ok(())
@@ -44,8 +52,7 @@ fn create_unchanged(directory: &Path) -> io::Result<()> {
     File::open(directory)?.set_modified(SystemTime::UNIX_EPOCH)
 }
 
-/// Checks that the object is newer than its sources. A stale object would load, and then fail because its
-/// maps differ.
+/// Checks that the object is newer than its sources.
 fn check_fresh(object: &Path, sources: &[PathBuf]) -> Result<(), String> {
     let built = modified(object).ok_or("the eBPF programs are not built")?;
     match sources.iter().find_map(|directory| newer_than(directory, built)) {
@@ -59,12 +66,9 @@ fn modified(path: &Path) -> Option<SystemTime> {
 }
 
 fn newer_than(directory: &Path, built: SystemTime) -> Option<PathBuf> {
-    let entries = fs::read_dir(directory).ok()?;
-    entries.flatten().map(|entry| entry.path()).find_map(|path| {
-        if path.is_dir() {
-            newer_than(&path, built)
-        } else {
-            (modified(&path)? > built).then_some(path)
-        }
-    })
+    let mut paths = WalkDir::new(directory)
+        .into_iter()
+        .flatten()
+        .map(DirEntry::into_path);
+    paths.find(|path| path.is_file() && modified(path).is_some_and(|time| time > built))
 }

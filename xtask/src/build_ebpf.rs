@@ -58,11 +58,11 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-/// Builds the object that the agent embeds, in another checkout and with additional flags for rustc.
+/// Builds the object that the agent embeds, in any checkout and with additional flags for rustc. Returns its path.
 ///
 /// # Errors
 /// The same as for [`run`].
-pub fn build_in_checkout(root: &Path, flags: &[String]) -> Result<()> {
+pub fn build_in_checkout(root: &Path, flags: &[String]) -> Result<PathBuf> {
     let binary = BINARIES[1];
     let built = compile(root, "kernel", &[binary], flags)?.join(binary);
     let object = root.join(OUTPUT_DIR).join(format!("{binary}.o"));
@@ -70,7 +70,8 @@ pub fn build_in_checkout(root: &Path, flags: &[String]) -> Result<()> {
     // Keep the modification time. Otherwise an unchanged object would make cargo compile the agent again.
     let time = latest_mtime(&built)?;
     let result = std::fs::File::open(&object).and_then(|file| file.set_modified(time));
-    result.with_context(|| format!("set the time of {}", object.display()))
+    result.with_context(|| format!("set the time of {}", object.display()))?;
+    Ok(object)
 }
 
 /// Builds the object whose programs log every decision, and returns its path.

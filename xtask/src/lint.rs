@@ -2,7 +2,7 @@
 //! own rules (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`),
 //! required packages (`lint/required_crates.rs`), the links of the book (`lint/links.rs`), formats
 //! (`baseline/formats.rs`), security advisories (`advisories.rs`), and JavaScript (`javascript.rs`). It builds
-//! the book (`lint/book.rs`). It works offline after `setup`.
+//! the book (`lint/book.rs`), and checks the stored eBPF programs (`stored_ebpf.rs`). It works offline after `setup`.
 
 mod book;
 mod cycles;
@@ -17,7 +17,7 @@ use std::process::Command;
 use anyhow::{Result, bail};
 
 use crate::setup::Purpose;
-use crate::{advisories, baseline, files, javascript, setup, step};
+use crate::{advisories, baseline, files, javascript, setup, step, stored_ebpf};
 
 /// Runs every check, even after one has failed, and fails if any did. With `is_quick`, runs only the checks
 /// that compile nothing. rustdoc runs only `with_rustdoc`, because the gate has no time for it.
@@ -52,6 +52,7 @@ fn check_sources() -> Vec<Result<()>> {
         step::timed("layers", layers::run),
         step::timed("required packages", required_crates::run),
         step::timed("formats", baseline::formats::check),
+        step::timed("stored eBPF programs", stored_ebpf::check),
         step::timed("advisories", advisories::check),
         step::timed("cycles", || {
             cycles::run(skep_tests::workspace(), &files::tracked()?)

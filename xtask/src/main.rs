@@ -21,6 +21,7 @@ mod release;
 mod root;
 mod setup;
 mod step;
+mod stored_ebpf;
 mod test;
 mod vagrant;
 mod vm;
@@ -47,7 +48,11 @@ enum Command {
         dry_run: bool,
     },
     /// Compiles the eBPF programs that the agent embeds.
-    BuildEbpf,
+    BuildEbpf {
+        /// Also updates the copy in the repository, which builds without the eBPF toolchain embed.
+        #[arg(long)]
+        store: bool,
+    },
     /// Lists the files with their purposes.
     Files {
         /// Lists only files whose path or header contains one of these words.
@@ -126,7 +131,14 @@ fn run() -> anyhow::Result<()> {
         }
         Command::NewHost(options) => new_host::run(&options),
         Command::RootHelper(options) => root::helper::run(&options),
-        Command::BuildEbpf => setup::run_only(&[Purpose::Ebpf], false).and_then(|()| build_ebpf::run()),
+        Command::BuildEbpf { store } => {
+            let build = if store {
+                stored_ebpf::store
+            } else {
+                build_ebpf::run
+            };
+            setup::run_only(&[Purpose::Ebpf], false).and_then(|()| build())
+        }
         Command::Files { words } => files::run(&words),
         Command::Lint { quick, rustdoc } => lint::run(quick, rustdoc),
         Command::Advisories { from } => advisories::refresh(from.as_deref()),

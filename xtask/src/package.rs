@@ -240,7 +240,7 @@ fn doc_pages(root: &Path) -> Result<Vec<String>> {
             let path = format!("{dir}/{}", name.to_string_lossy());
             if root.join(&path).is_dir() {
                 dirs.push(path);
-            } else if path.ends_with(".md") {
+            } else if path.ends_with(".md") || path.ends_with(".schema.json") {
                 pages.push(path);
             }
         }

@@ -12,7 +12,7 @@ pub mod baseline;
 mod changelog;
 mod checks;
 mod commit;
-mod compile;
+pub mod compile;
 mod git;
 mod key;
 mod rpm;

@@ -3,6 +3,7 @@
 //! planted bugs in `test/bugs.rs`.
 
 mod bugs;
+mod cargo_install;
 mod layer;
 mod properties;
 mod runner;
@@ -231,6 +232,7 @@ fn runner(agent: PathBuf, layers: &[Layer], options: &Options) -> Result<Runner>
         is_alone: options.alone,
         filters: options.filters.clone(),
         baseline: None,
+        cargo_installed: None,
         report: skep_tests::target_dir().join("test-report.jsonl"),
     };
     fs::write(&runner.report, "").with_context(|| format!("write {}", runner.report.display()))?;
@@ -244,6 +246,10 @@ fn runner(agent: PathBuf, layers: &[Layer], options: &Options) -> Result<Runner>
             test_key::make_repository(&package::current_package())
         })?;
         runner.baseline = baseline::package()?;
+        let selects = |filter: &String| cargo_install::TEST.contains(filter);
+        if options.filters.is_empty() || options.filters.iter().any(selects) {
+            runner.cargo_installed = cargo_install::programs()?;
+        }
     }
     Ok(runner)
 }

@@ -31,6 +31,7 @@ pub mod flows;
 pub mod gateway;
 mod help;
 pub mod ingress;
+pub mod install;
 mod join_token;
 pub mod json;
 mod labeled_secrets;
@@ -111,6 +112,8 @@ pub enum Command {
         #[command(flatten)]
         agent: options::Options,
     },
+    /// Install the programs that cargo built as a systemd service (as root)
+    Install(install::Options),
     /// Let docker commands reach Skep without DOCKER_HOST (as root)
     DockerSocket {
         #[command(subcommand)]
@@ -320,6 +323,7 @@ fn select_host(cli: &Cli, is_hidden: bool) -> anyhow::Result<()> {
         Command::Config(_)
             | Command::DockerSocket { .. }
             | Command::Doctor(_)
+            | Command::Install(_)
             | Command::Migrate { .. }
             | Command::Test { .. }
             | Command::Volume {

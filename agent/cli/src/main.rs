@@ -15,8 +15,9 @@ use skep_process::{installed, logging};
 
 use crate::commands::{
     Command, alert, backup, config, cron, dashboard, dns, drain, explain, floating_ip, flows, gateway,
-    ingress, json, licences, man_pages, metrics, migrate, net, network_test, parse, port_forward, ps,
-    restore, secret_versions, silence, socket_switch, stack, stats, status, swarm, upgrade, version, volume,
+    ingress, install, json, licences, man_pages, metrics, migrate, net, network_test, parse, port_forward,
+    ps, restore, secret_versions, silence, socket_switch, stack, stats, status, swarm, upgrade, version,
+    volume,
 };
 
 /// The allocator is mimalloc, because the C library's allocator took a quarter of a busy leader's CPU time.
@@ -72,6 +73,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Volume { command } => runtime.block_on(volume::run(command)),
         Command::Flows(options) => runtime.block_on(flows::run(options)),
         Command::Config(output) => runtime.block_on(config::run(output.format)),
+        Command::Install(options) => install::run(&options, &commands::command()),
         Command::Licences(output) => licences::run(output.format),
         Command::Manuals { share } => {
             // Every package build runs this command, so check here that the packaged agent can start.

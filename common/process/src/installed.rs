@@ -1,5 +1,5 @@
 //! Finds and opens the programs that `skep` starts. They are in `../lib/skep` if `skep` is in a directory
-//! named `bin`, as in the package. Otherwise they are beside `skep`, as in cargo's target directory.
+//! named `bin`, as in the package. If no such directory exists, they are beside `skep`, as cargo leaves them.
 //!
 //! The agent opens the programs when it starts, and from then on uses the open files. So it keeps starting
 //! programs of its own version after a package has replaced or removed them.
@@ -94,8 +94,9 @@ pub fn open_all() {
 /// The directory of the programs that belong to the program `skep` at this path.
 fn directory(skep: &Path) -> PathBuf {
     let dir = skep.parent().unwrap_or(skep);
-    match dir.ends_with("bin") {
-        true => dir.with_file_name("lib").join("skep"),
+    let packaged = dir.with_file_name("lib").join("skep");
+    match dir.ends_with("bin") && packaged.is_dir() {
+        true => packaged,
         false => dir.to_path_buf(),
     }
 }
@@ -197,14 +198,17 @@ mod tests {
 
     #[test]
     fn programs_are_in_lib_or_beside_skep() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        std::fs::create_dir_all(path("usr/lib/skep")).unwrap();
         for (skep, expected) in [
-            ("/usr/bin/skep", "/usr/lib/skep"),
-            ("/usr/bin/skep (deleted)", "/usr/lib/skep"),
-            ("/usr/local/bin/skep", "/usr/local/lib/skep"),
-            ("/src/target/debug/skep", "/src/target/debug"),
-            ("/opt/cabin/skep", "/opt/cabin"),
+            ("usr/bin/skep", "usr/lib/skep"),
+            ("usr/bin/skep (deleted)", "usr/lib/skep"),
+            ("usr/cabin/skep", "usr/cabin"),
+            (".cargo/bin/skep", ".cargo/bin"),
+            ("target/debug/skep", "target/debug"),
         ] {
-            assert_eq!(directory(Path::new(skep)), Path::new(expected));
+            assert_eq!(directory(&path(skep)), path(expected));
         }
     }
 

@@ -4,7 +4,7 @@
 //! - [`logging`] sets up the log, and [`sanitize`] keeps control characters out of it.
 //! - [`installed`] finds and opens the programs that `skep` starts.
 //!
-//! `link_options.rs`, beside `src/`, is the build script of the programs.
+//! `program_build.rs`, beside `src/`, is the build script of the programs.
 
 pub mod installed;
 pub mod lifecycle;

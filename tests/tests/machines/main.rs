@@ -6,7 +6,7 @@
 //! three new ones follow the tutorial (`getting_started.rs`) and the guides for disasters (`recovery.rs`).
 //! Single machines then test an interrupted upgrade (`unpacked_package.rs`), stops of Docker (`docker_stop.rs`),
 //! its restarts on old and new Engines (`live_restore.rs`),
-//! restarts of the agent (`agent_restart.rs`), and installations with unusual settings (`installation.rs`).
+//! restarts of the agent (`agent_restart.rs`), and installations with unusual settings (`installation.rs`, `cargo_install.rs`).
 //! `maintenance.rs` then compares routine maintenance with Docker Swarm. Last, three machines migrate many stacks
 //! with volumes (`migrate_volume_setups.rs`).
 //! In a virtual machine, two machines migrate with Docker's routing mesh and an encrypted network
@@ -21,6 +21,7 @@ mod agent_restart;
 mod apt_repository;
 mod baseline_upgrade;
 mod boot_rules;
+mod cargo_install;
 mod docker_stop;
 mod firewall;
 mod getting_started;
@@ -110,6 +111,7 @@ fn run_main_suite() -> ExitCode {
                 suite::run(|| agent_restart::build_fixture(boot(&[0])?), agent_restart::TESTS),
                 suite::run(|| boot(&[0]), boot_rules::TESTS),
                 suite::run(|| boot(&[0]), installation::TESTS),
+                suite::run(|| boot(&[0]), cargo_install::TESTS),
                 suite::run_without_fixture(maintenance::TESTS),
             ])
         });

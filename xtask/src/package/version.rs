@@ -1,16 +1,12 @@
-//! Derives the version of a package from the git history. `docs/contributing/release.md` has the rules.
+//! The version of a package.
 
-use std::fs;
+#[path = "../../../common/process/build_version.rs"]
+mod build_version;
+
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use jiff::Timestamp;
-use semver::{Prerelease, Version};
-use skep_tests::command;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use semver::Version;
 
 pub struct Build {
     /// The version that the programs report.
@@ -25,30 +21,9 @@ impl Build {
     /// # Errors
     /// When git fails, or the changelog cannot be read.
     pub fn of(root: &Path, manifest: &str) -> Result<Build> {
-        let mut version = Version::parse(manifest)?;
-        let changelog = fs::read_to_string(root.join("CHANGELOG.md")).context("read CHANGELOG.md")?;
-        // `Cargo.toml` keeps the version of a release until the next one. A clone may lack the release's tag.
-        if changelog.contains(&format!("\n## {manifest} ")) {
-            version.patch += 1;
-        }
-        // git would search the parent directories, and might find another project.
-        if !root.join(".git").exists() {
-            version.pre = Prerelease::new("dev.0")?;
-            return Ok(Build { version, time: None });
-        }
-        let (time, commits) = history(root)?;
-        if is_release(root, manifest)? {
-            version = Version::parse(manifest)?;
-        } else {
-            // The time comes first, because a shallow clone lacks commits. The count orders the commits of
-            // one second, which a rebase makes.
-            let date = Timestamp::from_second(time)?.strftime("%Y%m%d%H%M%S");
-            version.pre = Prerelease::new(&format!("dev.{date}.{commits}"))?;
-        }
-        Ok(Build {
-            version,
-            time: Some(time),
-        })
+        let (version, time) = build_version::of(root, manifest).context("find the version")?;
+        let version = Version::parse(&version)?;
+        Ok(Build { version, time })
     }
 
     /// The version for dpkg, which sorts only `~` before the end of a version.
@@ -57,33 +32,16 @@ impl Build {
     }
 }
 
-/// Returns the latest commit time and the number of commits. The time is not always that of `HEAD`, so a
-/// committer's slow clock does not lower the version.
-fn history(root: &Path) -> Result<(i64, usize)> {
-    let commits = git(root, &["rev-list", "--timestamp", "HEAD", "--"])?;
-    let times = commits
-        .lines()
-        .filter_map(|line| line.split_once(' ')?.0.parse::<i64>().ok());
-    let time = times.max().context("git lists no commit")?;
-    Ok((time, commits.lines().count()))
-}
-
-/// Whether the checkout has exactly the files of the release `version`.
-fn is_release(root: &Path, version: &str) -> Result<bool> {
-    let tag = git(
-        root,
-        &["tag", "--points-at", "HEAD", "--list", &format!("v{version}")],
-    )?;
-    Ok(!tag.is_empty() && git(root, &["status", "--porcelain", "--untracked-files=no"])?.is_empty())
-}
-
-fn git(root: &Path, arguments: &[&str]) -> Result<String> {
-    command::run(Command::new("git").current_dir(root).args(arguments), TIMEOUT)?.ok()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+    use std::time::Duration;
+
+    use skep_tests::command;
+
     use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// `commit SECONDS` commits all files, at that many seconds after 2027-01-15T08:00:00Z.
     const COMMIT: &str = r#"commit() {

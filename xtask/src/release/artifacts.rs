@@ -63,7 +63,12 @@ impl ReleaseInputs<'_> {
 
     fn compile(&self, architecture: Architecture) -> Result<Program> {
         step::timed(&format!("compile for {}", architecture.debian_name()), || {
-            Program::from_path(&compile::build_agent(self.root, architecture, self.time)?)
+            Program::from_path(&compile::build_agent(
+                self.root,
+                architecture,
+                &self.version.to_string(),
+                self.time,
+            )?)
         })
     }
 

@@ -14,16 +14,11 @@ use crate::{build_agent, build_ebpf, step};
 
 /// Builds the eBPF programs and all others in the checkout `root`, and returns the path of the agent. `time`
 /// is in seconds since 1970.
-pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
+pub fn build_agent(root: &Path, architecture: Architecture, version: &str, time: i64) -> Result<PathBuf> {
     // Resolve symbolic links. Otherwise the paths of generated code would not match the remapped prefix.
     let root = &root.canonicalize()?;
-    let remaps = path_remaps(root)?;
-    let flags = |option: &str| -> Vec<String> {
-        let flag = |(from, to): &(PathBuf, String)| format!("{option}={}={to}", from.display());
-        remaps.iter().map(flag).collect()
-    };
-    let rust = flags("--remap-path-prefix");
-    let c: Vec<String> = flags("-ffile-prefix-map")
+    let rust = rust_remaps(root)?;
+    let c: Vec<String> = remap_flags(root, "-ffile-prefix-map")?
         .iter()
         .map(|flag| command::quote(flag))
         .collect();
@@ -42,6 +37,7 @@ pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result
         .current_dir(root)
         .arg("--target-dir")
         .arg(&target)
+        .env("SKEP_BUILD_VERSION", version)
         .env("SOURCE_DATE_EPOCH", time.to_string())
         .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_ENCODED_RUSTFLAGS", rust.join("\u{1f}"))
@@ -49,6 +45,16 @@ pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result
         .env("CFLAGS", c.join(" "));
     step::compile("build the agent", &mut cargo)?;
     Ok(target.join(architecture.rust_target()).join("release/skep"))
+}
+
+/// The flags with which rustc writes no path of this machine.
+pub fn rust_remaps(root: &Path) -> Result<Vec<String>> {
+    remap_flags(root, "--remap-path-prefix")
+}
+
+fn remap_flags(root: &Path, option: &str) -> Result<Vec<String>> {
+    let flag = |(from, to): &(PathBuf, String)| format!("{option}={}={to}", from.display());
+    Ok(path_remaps(root)?.iter().map(flag).collect())
 }
 
 /// Returns each source directory with its remapped name. If several directories contain a file, the last one

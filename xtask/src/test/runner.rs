@@ -28,6 +28,8 @@ pub struct Runner {
     pub filters: Vec<String>,
     /// The package of the baseline, if an upgrade from it is tested.
     pub baseline: Option<PathBuf>,
+    /// The directory of the programs that `cargo install` has built, if they are tested.
+    pub cargo_installed: Option<PathBuf>,
     /// The file to which suites append their results.
     pub report: PathBuf,
 }
@@ -151,6 +153,11 @@ impl Runner {
                 .env("SKEP_PACKAGE", package::current_package())
                 .env("SKEP_PACKAGE_NEXT", package::next_package())
                 .env("SKEP_REPOSITORY", test_key::repository_dir())
+                .envs(
+                    self.cargo_installed
+                        .iter()
+                        .map(|dir| ("SKEP_CARGO_INSTALLED", dir)),
+                )
                 .envs(
                     self.baseline
                         .iter()

@@ -26,6 +26,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
             "config",
             "docker-socket",
             "agent",
+            "install",
             "version",
             "licences",
         ],
