@@ -99,7 +99,8 @@ impl Modules {
             let name = child.ident.to_string();
             let dir = format!("{dir}/{name}");
             let module_path = [&module_path[..], &[name]].concat();
-            let own_file = format!("{dir}.rs");
+            let own_file =
+                path_attribute(child).map_or(format!("{dir}.rs"), |path| crate::files::resolve(file, &path));
             match &child.content {
                 Some((_, items)) => self.add(module_path, file, &dir, items, read)?,
                 None => self.add(module_path, &own_file, &dir, &parse(&own_file, read)?, read)?,
@@ -291,6 +292,21 @@ fn defined_name(item: &Item) -> Option<String> {
         _ => return None,
     };
     Some(name.to_string())
+}
+
+/// The value of a module's `#[path = "..."]`.
+fn path_attribute(module: &syn::ItemMod) -> Option<String> {
+    let attribute = module
+        .attrs
+        .iter()
+        .find(|attribute| attribute.path().is_ident("path"))?;
+    match &attribute.meta.require_name_value().ok()?.value {
+        syn::Expr::Lit(syn::ExprLit {
+            lit: syn::Lit::Str(path),
+            ..
+        }) => Some(path.value()),
+        _ => None,
+    }
 }
 
 fn is_test(item: &Item) -> bool {
