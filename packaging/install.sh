@@ -62,6 +62,8 @@ copy_files() {
 		# A program that runs cannot be written to, but it can be replaced.
 		cp -p "$here/files$file" "$file.new"
 		chown 0:0 "$file.new"
+		# The umask of whoever unpacked the files must not hide them from users.
+		chmod u=rwX,go=rX "$file.new"
 		mv -f "$file.new" "$file"
 	done
 }
