@@ -19,7 +19,8 @@ pub const TESTS: &[Test<Machines>] = &[
         "the_site_returns_after_a_restore",
         the_site_returns_after_a_restore,
     )
-    .after("getting_started_works")
+    // That test leaves the first machine as the only manager, which can leave without an error.
+    .after("the_site_returns_after_a_lost_quorum")
     .destructive(),
 ];
 
