@@ -173,14 +173,8 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     } else if !reverse.contains(FlowState::FIN) && (is_changed || needs_update(flow, segment.acknowledged)) {
         flow.sequence = segment.acknowledged;
     }
-    // Write only if the value differs, because packets of the client may change `forward` on another CPU at
-    // this moment.
-    if forward != flow.forward {
-        flow.forward = forward;
-    }
-    if reverse != flow.reverse {
-        flow.reverse = reverse;
-    }
+    flow.forward = forward;
+    flow.reverse = reverse;
 }
 
 /// Whether the connection has ended. A SYN with the same tuple then starts a new flow.

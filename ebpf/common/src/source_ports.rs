@@ -55,17 +55,12 @@ impl ClientSlot {
     /// The fingerprint of a slot with several clients. Other fingerprints are odd.
     const SHARED: u32 = 0;
 
-    /// Records a client's datagram. Writes only what has changed, because all CPUs share the slot.
+    /// Records a client's datagram.
     #[inline(always)]
     pub const fn record(&mut self, hash: u32, now_s: u32) {
-        if self.expires_s <= now_s {
-            self.fingerprint = hash | 1;
-        } else if self.fingerprint != hash | 1 && self.fingerprint != Self::SHARED {
-            self.fingerprint = Self::SHARED;
-        }
-        if self.expires_s != now_s + UDP_PEER_LIFETIME_S {
-            self.expires_s = now_s + UDP_PEER_LIFETIME_S;
-        }
+        let is_alone = self.expires_s <= now_s || self.fingerprint == hash | 1;
+        self.fingerprint = if is_alone { hash | 1 } else { Self::SHARED };
+        self.expires_s = now_s + UDP_PEER_LIFETIME_S;
     }
 
     /// Whether a client with this hash may have been recorded recently.

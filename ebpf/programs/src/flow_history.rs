@@ -123,7 +123,7 @@ fn absorb(hash: u64, high: u32, low: u32) -> u64 {
 }
 
 /// The number of kinds that were added in one period. Concurrent updates may lose a count.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct KindQuota {
     period: u32,

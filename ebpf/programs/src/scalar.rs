@@ -19,6 +19,18 @@ impl Scalar for u32 {
     }
 }
 
+impl Scalar for bool {
+    #[inline(always)]
+    fn into_bits(self) -> u32 {
+        u32::from(self)
+    }
+
+    #[inline(always)]
+    fn from_bits(bits: u32) -> Self {
+        bits != 0
+    }
+}
+
 /// Implements [`Scalar`] for a struct that wraps one `u32`.
 macro_rules! scalar {
     ($type:ty) => {

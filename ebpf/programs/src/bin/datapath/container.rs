@@ -236,7 +236,7 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     // `ifindex` is also 0 if the host has no IPv6 route, or does not forward IPv6 from this interface. Refuse
     // such a packet, so that the client falls back to IPv4 at once.
     if A::IS_IPV6
-        && (destination_be == scratch.network.gateway_be || ifindex == 0 && reaches_host(skb, scratch) == 0)
+        && (destination_be == scratch.network.gateway_be || ifindex == 0 && !reaches_host(skb, scratch))
     {
         return Verdict::refuse(DropReason::NoIpv6Route);
     }
@@ -255,19 +255,17 @@ fn route<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
 }
 
 global! {
-    /// Returns 1 if the packet is for the host, and the host has a route for its reply. Floating IPs do not
+    /// Whether the packet is for the host, and the host has a route for its reply. Floating IPs do not
     /// count, because they move to other nodes while connections are open.
-    fn reaches_host(skb, scratch) -> u32 = has_route_from_host
+    fn reaches_host(skb, scratch) -> bool = has_route_from_host
 }
 
 #[inline(always)]
-fn has_route_from_host<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> u32 {
+fn has_route_from_host<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> bool {
     let headers = &scratch.packet.headers;
     let own = OWN_ADDRESSES.read(headers.destination_be.address());
-    u32::from(
-        own.is_some_and(|own| !own.flags.contains(OwnAddressFlags::FLOATING_IP))
-            && transmit::route(skb, headers.destination_be, headers.source_be) != 0,
-    )
+    own.is_some_and(|own| !own.flags.contains(OwnAddressFlags::FLOATING_IP))
+        && transmit::route(skb, headers.destination_be, headers.source_be) != 0
 }
 
 #[inline(always)]

@@ -33,6 +33,7 @@ use crate::maps::{
     ReadMap, host_ifindex, mesh_vni, setting,
 };
 use crate::scratch::Scratch;
+use crate::shared::{SharedMap, field};
 use crate::skb::Skb;
 use crate::transmit::{out_of, set_macs};
 
@@ -58,30 +59,28 @@ pub fn send(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
     let Some(traffic) = traffic(skb, vni, remote) else {
         return Verdict::UNDECIDED;
     };
-    let Some(path) = DIRECT_PATHS.get_ptr_mut(remote) else {
+    let Some(path) = DIRECT_PATHS.shared(remote) else {
         request(remote, traffic);
         return Verdict::UNDECIDED;
     };
-    // SAFETY: the value is plain integers. If an update of `used` is lost, the next packet repeats it.
-    let path = unsafe { &mut *path };
-    if path.used & traffic.bit() == 0 {
-        path.used |= traffic.bit();
-    }
+    // If an update of `used` is lost, the next packet repeats it.
+    field!(path.used).update(|used| *used |= traffic.bit());
+    let [ipv4, ipv6, mesh] = field!(path.until_ns).elements();
     let until_ns = match traffic {
-        DirectTraffic::Ipv4 => path.until_ns[0],
-        DirectTraffic::Ipv6 => path.until_ns[1],
-        DirectTraffic::Mesh => path.until_ns[2],
+        DirectTraffic::Ipv4 => ipv4.get(),
+        DirectTraffic::Ipv6 => ipv6.get(),
+        DirectTraffic::Mesh => mesh.get(),
     };
     // The caller has checked the segments of a GSO packet. Another packet may be too large if it lacks DF,
     // and only its outer header can then be fragmented.
-    let is_too_big = skb.segment_size() == 0 && skb.length() > path.mtu + L3 as u32;
+    let is_too_big = skb.segment_size() == 0 && skb.length() > field!(path.mtu).get() + L3 as u32;
     if is_too_big || is_expired(until_ns) {
         return Verdict::UNDECIDED;
     }
-    if skb.store(0, &path.macs).is_err() {
+    if skb.store(0, &field!(path.macs).get()).is_err() {
         return Verdict::drop(DropReason::RewriteFailed);
     }
-    out_of(skb, path.ifindex)
+    out_of(skb, field!(path.ifindex).get())
 }
 
 /// Tells user space that there is traffic for a node.

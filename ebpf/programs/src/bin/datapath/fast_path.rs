@@ -29,6 +29,7 @@ use crate::maps::{
 };
 use crate::next_hop::Stream;
 use crate::scratch::{ENCAP_LEN, EncapBuffer};
+use crate::shared::SharedMap;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, out_by_tunnel};
 use crate::unaligned;
@@ -152,14 +153,13 @@ pub fn accepts(context: &TcContext) -> bool {
         stream = stream * 31 + u32::from(frame.u16_be(at));
     }
     let stream = stream % BULK_SLOTS;
-    let Some(last_ms) = BULK_STREAMS.get_ptr_mut(stream) else {
+    let Some(last_ms) = BULK_STREAMS.shared(stream) else {
         return false;
     };
     // SAFETY: helper without arguments.
     let now_ms = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32;
     let is_big = is_gso || u16::from_be(frame.u16_be(INNER + 2)) > MAX_SMALL_LEN;
-    // SAFETY, for both accesses: the value is one integer that any CPU may write.
-    let before_ms = unsafe { *last_ms };
+    let before_ms = last_ms.get();
     if !is_big && now_ms.wrapping_sub(before_ms) > DRAIN_MS {
         return true;
     }
@@ -167,7 +167,7 @@ pub fn accepts(context: &TcContext) -> bool {
         return true;
     }
     if is_big && before_ms != now_ms {
-        unsafe { *last_ms = now_ms };
+        last_ms.set(now_ms);
     }
     false
 }

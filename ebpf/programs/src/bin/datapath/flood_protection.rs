@@ -9,60 +9,54 @@ use skep_ebpf_programs::flood_detection::{LocalHandshakes, VerifiedClient};
 use crate::family::Family;
 use crate::maps::{HANDSHAKES, RECENT_SYNS, SYN_VERIFIED, UDP_QUOTAS, max_handshakes};
 use crate::scratch::PacketScratch;
+use crate::shared::SharedMap;
 
-/// Counts a SYN from outside. Returns 1 if the SYN must be dropped because of a flood. A flood begins when
+/// Counts a SYN from outside. Returns whether the SYN must be dropped because of a flood. A flood begins when
 /// there are more unfinished handshakes in a second than `FINISHED_TCP` can hold. A flood fills the table of
 /// waiting flows, so its flows go there and would evict each other. `hash` is the hash of the SYN's flow.
 #[inline(never)]
-pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, local: &mut LocalHandshakes, hash: u32) -> u32 {
-    let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
-        return 0;
+pub fn must_retransmit<A: Family>(packet: &PacketScratch<A>, local: &mut LocalHandshakes, hash: u32) -> bool {
+    let Some(handshakes) = HANDSHAKES.shared(0) else {
+        return false;
     };
-    // SAFETY, here and below: the values are plain integers that any CPU may write.
-    if !unsafe { &mut *handshakes }.begin(local, packet.now_s, max_handshakes()) {
-        return 0;
+    if !handshakes.update(|handshakes| handshakes.begin(local, packet.now_s, max_handshakes())) {
+        return false;
     }
     let (bucket, fingerprint) = bucket_of(&packet.headers.tuple.source_be.address());
-    if SYN_VERIFIED
-        .get(bucket)
-        .is_some_and(|known| known.is(fingerprint, packet.now_s))
-    {
-        return 0;
+    let known = SYN_VERIFIED.shared(bucket);
+    if known.is_some_and(|known| known.get().is(fingerprint, packet.now_s)) {
+        return false;
     }
-    let Some(recent) = RECENT_SYNS.get_ptr_mut(hash % SYN_BUCKETS) else {
-        return 0;
+    let Some(recent) = RECENT_SYNS.shared(hash % SYN_BUCKETS) else {
+        return false;
     };
-    u32::from(!unsafe { &mut *recent }.check_and_insert((hash >> 16) as u16))
+    let mut syns = recent.get();
+    let is_first = !syns.check_and_insert((hash >> 16) as u16);
+    if is_first {
+        recent.set(syns);
+    }
+    is_first
 }
 
 /// Records that the client of `packet.key` has completed its handshake. Always returns 0.
 #[inline(never)]
 pub fn record_handshake<A: Family>(packet: &PacketScratch<A>, local: &mut LocalHandshakes) -> u32 {
-    let Some(handshakes) = HANDSHAKES.get_ptr_mut(0) else {
-        return 0;
-    };
-    let handshakes = unsafe { &mut *handshakes };
-    handshakes.finish(local);
+    if let Some(handshakes) = HANDSHAKES.shared(0) {
+        handshakes.update(|handshakes| handshakes.finish(local));
+    }
     let (bucket, fingerprint) = bucket_of(&packet.key.client);
-    let verified = VerifiedClient::new(fingerprint, packet.now_s);
-    // Write only a change, because all connections of a load balancer share this entry.
-    if let Some(known) = SYN_VERIFIED.get_ptr_mut(bucket)
-        && unsafe { *known } != verified
-    {
-        unsafe { *known = verified };
+    if let Some(known) = SYN_VERIFIED.shared(bucket) {
+        known.ensure(VerifiedClient::new(fingerprint, packet.now_s));
     }
     0
 }
 
-/// Counts a new UDP flow of the client of `packet.key`. Returns 1 if the flow exceeds the quota of the
+/// Counts a new UDP flow of the client of `packet.key`. Returns whether the flow exceeds the quota of the
 /// client's address (IPv6: its /64).
 #[inline(never)]
-pub fn is_over_quota<A: Family>(packet: &PacketScratch<A>) -> u32 {
-    let bucket = client_hash(0, &packet.key.client) as u32 % SENDER_BUCKETS;
-    let Some(opened) = UDP_QUOTAS.get_ptr_mut(bucket) else {
-        return 0;
-    };
-    u32::from(!unsafe { &mut *opened }.take(packet.now_s))
+pub fn is_over_quota<A: Family>(packet: &PacketScratch<A>) -> bool {
+    let quota = UDP_QUOTAS.shared(client_hash(0, &packet.key.client) as u32 % SENDER_BUCKETS);
+    quota.is_some_and(|quota| !quota.update(|quota| quota.take(packet.now_s)))
 }
 
 /// Returns a client's bucket and fingerprint.

@@ -3,47 +3,49 @@
 
 use core::ops::ControlFlow::{Break, Continue};
 
-use skep_ebpf_common::flow_state::{belongs_to_closed, is_closed};
+use skep_ebpf_common::flow_state::belongs_to_closed;
 use skep_ebpf_common::hash::SNAT_PORTS;
-use skep_ebpf_common::{FLOW_MESH, FlowValue, TaskFlags};
+use skep_ebpf_common::{FLOW_MESH, TaskFlags};
 use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::mesh::State;
 
 use crate::bounded_loops::repeat;
 use crate::family::Family;
+use crate::flow::Flow;
 use crate::global_functions::global;
 use crate::maps::node;
 use crate::scratch::{NO_PORT, Scratch};
+use crate::shared::field;
 use crate::{backend_row, flows};
 
 global! {
-    /// Returns 1 if the local task at `index` has the packet's flow. Also selects that task, by setting
+    /// Whether the local task at `index` has the packet's flow. Also selects that task, by setting
     /// `scratch.selection.task` and `scratch.selection.task_port`. A task without the flow is selected only
     /// if it can accept a new flow and no task has been selected yet.
-    pub fn at_task(scratch, index: u32) -> u32 = find_and_select
+    pub fn at_task(scratch, index: u32) -> bool = find_and_select
 }
 
 #[inline(always)]
-fn find_and_select<A: Family>(scratch: &mut Scratch<A>, index: u32) -> u32 {
+fn find_and_select<A: Family>(scratch: &mut Scratch<A>, index: u32) -> bool {
     let Some(task) = backend_row::task(&scratch.port.published, index) else {
-        return 0;
+        return false;
     };
     let is_found = find_flow(scratch, A::of(&task.address));
     if is_found || (scratch.selection.task_port == NO_PORT && !task.flags.contains(TaskFlags::DRAINING)) {
         scratch.selection.task = index;
         scratch.selection.task_port = scratch.selection.checked_port;
     }
-    u32::from(is_found)
+    is_found
 }
 
-/// Calls [`at_task`] for each local task. Returns 1 if a task has the flow.
+/// Calls [`at_task`] for each local task. Returns whether a task has the flow.
 #[inline(always)]
-pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
+pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> bool {
     scratch.selection.found = 0;
     let shared = &mut *scratch;
     repeat(shared.port.published.tasks, move |index| {
         if backend_row::task(&shared.port.published, index).is_some_and(|task| task.node == node()) {
-            shared.selection.found = at_task(shared, index);
+            shared.selection.found = u32::from(at_task(shared, index));
         }
         if shared.selection.found == 0 {
             Continue(())
@@ -51,7 +53,7 @@ pub fn at_all_tasks<A: Family>(scratch: &mut Scratch<A>) -> u32 {
             Break(())
         }
     });
-    scratch.selection.found
+    scratch.selection.found != 0
 }
 
 /// Whether the task has the packet's flow. Tries the client's own port, and then the substitute (SNAT) ports.
@@ -65,7 +67,7 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
     scratch.selection.checked_port = NO_PORT;
     let mut closed_port = NO_PORT;
     for number in 0..SNAT_PORTS + 1 {
-        if scratch.selection.checked_port != NO_PORT && flows::have_own_ports() != 0 {
+        if scratch.selection.checked_port != NO_PORT && flows::have_own_ports() {
             return false;
         }
         // A copy of the tuple would take too much stack.
@@ -78,26 +80,25 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
             port_be,
             task_be,
         );
-        let Some(found) = flows::find(&scratch.packet.key, FLOW_MESH) else {
+        let Some(flows::Found { flow, .. }) = flows::find(&scratch.packet.key, FLOW_MESH) else {
             if scratch.selection.checked_port == NO_PORT {
                 scratch.selection.checked_port = u32::from(port_be);
             }
             continue;
         };
         let tuple = &scratch.packet.headers.tuple;
-        let own_port_be = flows::client_port(found.value, port_be);
-        let is_same_flow = A::of(&found.value.dialed) == tuple.destination_be
-            && found.value.dialed_port_be == tuple.destination_port_be
+        let own_port_be = flow.client_port(port_be);
+        let is_same_flow = flow.dialed::<A>() == tuple.destination_be
+            && field!(flow.dialed_port_be).get() == tuple.destination_port_be
             && own_port_be == tuple.source_port_be;
         if !is_same_flow {
-            if closed_port == NO_PORT && is_closed(found.value) {
+            if closed_port == NO_PORT && flow.is_closed() {
                 closed_port = u32::from(port_be);
             }
             continue;
         }
         scratch.selection.checked_port = u32::from(port_be);
-        if !is_closed(found.value)
-            || !opens && belongs_to_flow(&scratch.mesh.state, &scratch.packet.headers, found.value)
+        if !flow.is_closed() || !opens && belongs_to_flow(&scratch.mesh.state, &scratch.packet.headers, flow)
         {
             return true;
         }
@@ -119,6 +120,6 @@ fn find_flow<A: Family>(scratch: &mut Scratch<A>, task_be: A) -> bool {
 /// however, the client may have reused its port for a newer connection to another task. The packet's
 /// sequence and acknowledgement numbers then decide.
 #[inline(always)]
-fn belongs_to_flow<A: Family>(state: &State, headers: &Headers<A>, flow: &FlowValue) -> bool {
-    !state.unsettled || belongs_to_closed(flow, headers.sequence, headers.acknowledged)
+fn belongs_to_flow<A: Family>(state: &State, headers: &Headers<A>, flow: &Flow) -> bool {
+    !state.unsettled || belongs_to_closed(&flow.state(), headers.sequence, headers.acknowledged)
 }

@@ -20,6 +20,7 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{PUBLISHED, ROUTE_COUNTS, ROUTES, ReadMap, mesh_vni, node, route_quota};
 use crate::scratch::{PortScratch, Scratch};
+use crate::shared::SharedMap;
 use crate::skb::Skb;
 use crate::transmit::to_mesh_node;
 
@@ -65,7 +66,7 @@ global! {
 fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) -> Verdict {
     const SIZE: usize = size_of::<Announcement>();
     scratch.packet.read_clock();
-    let mut failed = 0;
+    let mut failed = false;
     for index in 0..MAX_ANNOUNCEMENTS {
         // SAFETY: an announcement has no padding, and any bytes are valid.
         let bytes = unsafe { &mut *(&raw mut scratch.mesh.route).cast::<[u8; SIZE]>() };
@@ -77,25 +78,25 @@ fn store_all<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, sender: u32) ->
         failed |= store(scratch, sender);
     }
     // The stack discards the frame, because its destination MAC address is not local.
-    if failed == 0 {
-        Verdict::PASS
-    } else {
+    if failed {
         Verdict::drop(DropReason::RouteTableFull)
+    } else {
+        Verdict::PASS
     }
 }
 
 global! {
-    /// Stores the announcement in `scratch.mesh.route`. Returns 1 if the table or the sender's quota is full.
-    fn store(scratch, sender: u32) -> u32 = store_one
+    /// Stores the announcement in `scratch.mesh.route`. Returns whether the table or the sender's quota is full.
+    fn store(scratch, sender: u32) -> bool = store_one
 }
 
 /// Stores one announcement, but only if its task serves the port and runs on the sending node. This stops a
 /// node from attracting the flows of other services. If this node does not know the task yet, the
 /// announcement is ignored, and the route is stored when the sender repeats it.
 #[inline(always)]
-fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
+fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> bool {
     let Some(published) = PUBLISHED.read(scratch.mesh.route.key.port()) else {
-        return 0;
+        return false;
     };
     scratch.port.published = *published;
     let hash = u64::from_be(scratch.mesh.route.task_hash_be);
@@ -103,39 +104,37 @@ fn store_one<A: Family>(scratch: &mut Scratch<A>, sender: u32) -> u32 {
     if !backend_row::task(&scratch.port.published, scratch.selection.task)
         .is_some_and(|task| task.task_hash == hash && task.node == sender)
     {
-        return 0;
+        return false;
     }
     let is_known = ROUTES
         .read(&scratch.mesh.route.key)
         .is_some_and(|route| route.node == sender);
     if !is_known && !charge(sender) {
-        return 1;
+        return true;
     }
     let route = RouteValue {
         node: sender,
         task: scratch.selection.task,
         announced_s: scratch.packet.now_s,
     };
-    u32::from(
-        ROUTES
-            .insert(&scratch.mesh.route.key, &route, u64::from(BPF_ANY))
-            .is_err(),
-    )
+    ROUTES
+        .insert(&scratch.mesh.route.key, &route, u64::from(BPF_ANY))
+        .is_err()
 }
 
 /// Counts a new route against the sender's quota, so that one node cannot fill the table. Returns false if
 /// the quota is used up.
 #[inline(always)]
 fn charge(sender: u32) -> bool {
-    let Some(count) = ROUTE_COUNTS.get_ptr_mut(sender % ROUTE_BUCKETS) else {
+    let Some(count) = ROUTE_COUNTS.shared(sender % ROUTE_BUCKETS) else {
         return false;
     };
-    // SAFETY: one number. Concurrent updates may lose a count, which user space corrects.
-    let count = unsafe { &mut *count };
-    if *count >= route_quota() {
+    let routes = count.get();
+    if routes >= route_quota() {
         return false;
     }
-    *count += 1;
+    // User space corrects a lost update.
+    count.set(routes + 1);
     true
 }
 

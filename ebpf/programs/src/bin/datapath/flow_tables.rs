@@ -11,11 +11,14 @@ use skep_ebpf_common::{
 };
 
 use crate::family::Family;
+use crate::flow::Flow;
 use crate::maps::{
     DROPS, FINISHED_TCP, FINISHED_UDP, FINISHED_VIP, FLOWS, SETTINGS, UDP_OVER_QUOTA, WAITING_MESH,
     WAITING_VIP,
 };
 use crate::scratch::PacketScratch;
+use crate::shared::SharedMap;
+use crate::verdict;
 
 /// -EEXIST: the map already has the key (errno.h).
 const EXISTS: i32 = -17;
@@ -49,12 +52,12 @@ pub fn has_quota(kind: u8, protocol: u8) -> bool {
 
 /// Looks for a flow in the tables of one stage.
 #[inline(always)]
-pub fn lookup(key: &FlowKey, kind: u8, stage: Stage) -> Option<*mut FlowValue> {
+pub fn lookup(key: &FlowKey, kind: u8, stage: Stage) -> Option<&'static Flow> {
     match stage {
-        Stage::Established => FLOWS.get_ptr_mut(key),
-        Stage::Waiting => waiting(kind).get_ptr_mut(key),
-        Stage::Finished => match finished(kind, key.protocol).get_ptr_mut(key) {
-            None if has_quota(kind, key.protocol) => UDP_OVER_QUOTA.get_ptr_mut(key),
+        Stage::Established => FLOWS.shared(key),
+        Stage::Waiting => waiting(kind).shared(key),
+        Stage::Finished => match finished(kind, key.protocol).shared(key) {
+            None if has_quota(kind, key.protocol) => UDP_OVER_QUOTA.shared(key),
             found => found,
         },
     }
@@ -84,20 +87,19 @@ fn count_overflow(kind: u8) {
     } else {
         VIP_OVERFLOW_SLOT
     };
-    if let Some(count) = DROPS.get_ptr_mut(slot) {
-        // SAFETY: this CPU's own slot.
-        unsafe { *count += 1 };
-    }
+    verdict::add_one(&DROPS, slot);
 }
 
 /// Moves the flow under `packet.key`. If the established table is full, the flow stays where it is until user
 /// space has evicted other flows. Always returns 0.
 #[inline(never)]
-pub fn move_flow<A: Family>(packet: &PacketScratch<A>, flow: &FlowValue, from: Stage, to: Stage) -> u32 {
+pub fn move_flow<A: Family>(packet: &PacketScratch<A>, flow: &Flow, from: Stage, to: Stage) -> u32 {
     if from == to {
         return 0;
     }
     let key = &packet.key;
+    // SAFETY: the kernel copies the value. This file reads only `OVER_QUOTA`, which a UDP flow never changes.
+    let flow = unsafe { &*flow.pointer() };
     let is_copied = if to == Stage::Established {
         insert_established(key, flow, packet.now_s)
     } else {
@@ -114,12 +116,8 @@ fn insert_established(key: &FlowKey, flow: &FlowValue, now_s: u32) -> bool {
     if let Ok(()) | Err(EXISTS) = FLOWS.insert(key, flow, u64::from(BPF_NOEXIST)) {
         return true;
     }
-    let slot = SETTINGS.get_ptr_mut(Setting::FlowPressure as u32);
-    // SAFETY: one number that any CPU may write.
-    if let Some(seen_s) = slot.map(|seen_s| unsafe { &mut *seen_s })
-        && *seen_s != now_s
-    {
-        *seen_s = now_s;
+    if let Some(seen_s) = SETTINGS.shared(Setting::FlowPressure as u32) {
+        seen_s.ensure(now_s);
     }
     false
 }

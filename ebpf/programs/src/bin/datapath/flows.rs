@@ -6,19 +6,20 @@ use aya_ebpf::bindings::BPF_ANY;
 use skep_ebpf_common::flow_state::{Stage, TCP, from_client, from_task, is_control, needs_update, search};
 use skep_ebpf_common::hash::snat_port;
 use skep_ebpf_common::{
-    FLOW_MESH, FLOW_VIP, FlowKey, FlowState, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK,
-    PublishedValue,
+    FLOW_MESH, FLOW_VIP, FlowKey, FlowState, FragmentKey, FragmentValue, ORIGIN_UPLINK, PublishedValue,
 };
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, Tuple};
 
 use crate::family::Family;
+use crate::flow::Flow;
 use crate::maps::{FINISHED_TCP, FRAGMENTS, PORT_SNAT_SEEN, ReadMap};
 use crate::scratch::{NetworkScratch, PacketScratch};
+use crate::shared::{SharedMap, field};
 use crate::{flood_protection, flow_tables};
 
 /// The result of a flow lookup.
 pub struct Found {
-    pub value: &'static mut FlowValue,
+    pub flow: &'static Flow,
     stage: Stage,
 }
 
@@ -62,16 +63,6 @@ pub fn set_mesh_key<A: Family>(
     );
 }
 
-/// The client's real port, before SNAT.
-#[inline(always)]
-pub fn client_port(value: &FlowValue, key_port_be: u16) -> u16 {
-    if value.client_port_be == 0 {
-        key_port_be
-    } else {
-        value.client_port_be
-    }
-}
-
 /// Sets `packet.key` to the packet's flow at this task. `client_port_be` is the port after SNAT.
 #[inline(always)]
 pub fn set_task_key<A: Family>(
@@ -111,23 +102,18 @@ fn set_key<A: Family>(
 /// Looks up a flow. The caller passes `kind` as a constant, so that the verifier explores fewer paths.
 #[inline(always)]
 pub fn find(key: &FlowKey, kind: u8) -> Option<Found> {
-    let (pointer, stage) = search(
+    let (flow, stage) = search(
         #[inline(always)]
         |stage| flow_tables::lookup(key, kind, stage),
     )?;
-    // SAFETY: the entry stays readable for this run even if it is removed meanwhile; fields are plain
-    // numbers.
-    Some(Found {
-        value: unsafe { &mut *pointer },
-        stage,
-    })
+    Some(Found { flow, stage })
 }
 
-/// Returns 1 if no mesh flow uses a substitute (SNAT) client port. This is a separate function, because the
+/// Whether no mesh flow uses a substitute (SNAT) client port. This is a separate function, because the
 /// caller's stack is full.
 #[inline(never)]
-pub fn have_own_ports() -> u32 {
-    u32::from(PORT_SNAT_SEEN.get(0).is_some_and(|seen| *seen == 0))
+pub fn have_own_ports() -> bool {
+    PORT_SNAT_SEEN.shared(0).is_some_and(|seen| seen.get() == 0)
 }
 
 /// Inserts `packet.value` as a new flow under `packet.key`. May overwrite a closed flow. Returns `false` if
@@ -145,16 +131,11 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
     packet.value.sequence = 0;
     if kind == FLOW_MESH
         && packet.value.client_port_be != 0
-        && let Some(seen) = PORT_SNAT_SEEN.get_ptr_mut(0)
+        && let Some(seen) = PORT_SNAT_SEEN.shared(0)
     {
-        // SAFETY: one number that any CPU may write.
-        let seen = unsafe { &mut *seen };
-        // Write only a change, because all CPUs read this entry.
-        if *seen == 0 {
-            *seen = 1;
-        }
+        seen.ensure(1);
     }
-    if flow_tables::has_quota(kind, packet.key.protocol) && flood_protection::is_over_quota(packet) != 0 {
+    if flow_tables::has_quota(kind, packet.key.protocol) && flood_protection::is_over_quota(packet) {
         packet.value.forward |= FlowState::OVER_QUOTA;
     }
     flow_tables::insert_new(&packet.key, kind, &packet.value)
@@ -163,59 +144,57 @@ pub fn create<A: Family>(packet: &mut PacketScratch<A>, kind: u8) -> bool {
 /// Records a packet from the client. The flow may move to another table. Returns whether the packet completes
 /// the handshake of a client outside the swarm.
 #[inline(always)]
-pub fn touch_forward<A: Family>(packet: &PacketScratch<A>, found: Found) -> bool {
+pub fn touch_forward<A: Family>(packet: &PacketScratch<A>, Found { flow, stage }: Found) -> bool {
     if packet.headers.form == FORM_ERROR {
         return false;
     }
-    let is_established = found.stage == Stage::Established;
-    if !is_established && packet.headers.protocol != TCP && found.value.last_seen_s != packet.now_s {
-        found.value.forward |= FlowState::SUSTAINED;
+    let is_established = stage == Stage::Established;
+    if !is_established && packet.headers.protocol != TCP && field!(flow.last_seen_s).get() != packet.now_s {
+        field!(flow.forward).update(|state| *state |= FlowState::SUSTAINED);
     }
-    update_last_seen(packet, found.value);
-    (!is_established || is_control(packet.headers.tcp_flags))
-        && handle_client_packet(packet, found.value, found.stage) != 0
+    field!(flow.last_seen_s).ensure(packet.now_s);
+    (!is_established || is_control(packet.headers.tcp_flags)) && handle_client_packet(packet, flow, stage)
 }
 
 /// Records a packet from the task. The flow may move to another table.
 #[inline(always)]
-pub fn touch_reverse<A: Family>(packet: &PacketScratch<A>, found: Found) {
+pub fn touch_reverse<A: Family>(packet: &PacketScratch<A>, Found { flow, stage }: Found) {
     let headers = &packet.headers;
     if headers.form == FORM_ERROR {
         return;
     }
-    update_last_seen(packet, found.value);
+    field!(flow.last_seen_s).ensure(packet.now_s);
     // An established UDP flow has had a response, so a further one changes nothing.
-    if found.stage != Stage::Established
+    if stage != Stage::Established
         || headers.protocol == TCP
-            && (is_control(headers.tcp_flags) || needs_update(found.value, headers.acknowledged))
+            && (is_control(headers.tcp_flags) || needs_update(&flow.state(), headers.acknowledged))
     {
-        handle_task_packet(packet, found.value, found.stage);
+        handle_task_packet(packet, flow, stage);
     }
 }
 
 /// Updates a flow's state and table for a packet from the client. This slow path is a separate function, so
-/// that the verifier can merge its branches on return. Returns 1 if an outside client has completed its
+/// that the verifier can merge its branches on return. Returns whether an outside client has completed its
 /// handshake.
 #[inline(never)]
-fn handle_client_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue, stage: Stage) -> u32 {
+fn handle_client_packet<A: Family>(packet: &PacketScratch<A>, flow: &Flow, stage: Stage) -> bool {
     // Only outside clients can spoof their address, and only routing mesh flows have such clients.
     let is_trusted = packet.key.kind != FLOW_MESH;
-    let finishes = packet.headers.protocol == TCP && from_client(flow, &packet.headers.segment(), is_trusted);
-    let is_verified = finishes && flow.origin == ORIGIN_UPLINK;
-    flow_tables::move_flow(packet, flow, stage, stage.next(flow));
-    u32::from(is_verified)
+    let finishes = packet.headers.protocol == TCP
+        && flow.update_state(|state| from_client(state, &packet.headers.segment(), is_trusted));
+    let is_verified = finishes && field!(flow.origin).get() == ORIGIN_UPLINK;
+    flow_tables::move_flow(packet, flow, stage, stage.next(&flow.state()));
+    is_verified
 }
 
 /// Updates a flow's state and table for a packet from the task.
 #[inline(never)]
-fn handle_task_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue, stage: Stage) -> u32 {
+fn handle_task_packet<A: Family>(packet: &PacketScratch<A>, flow: &Flow, stage: Stage) -> u32 {
     let next = if packet.headers.protocol == TCP {
-        from_task(flow, &packet.headers.segment());
-        stage.next(flow)
+        flow.update_state(|state| from_task(state, &packet.headers.segment()));
+        stage.next(&flow.state())
     } else {
-        if flow.reverse != FlowState::SEEN {
-            flow.reverse = FlowState::SEEN;
-        }
+        field!(flow.reverse).ensure(FlowState::SEEN);
         // A flow with just one request and one response is not worth an entry among the established flows.
         Stage::Finished
     };
@@ -227,15 +206,6 @@ fn handle_task_packet<A: Family>(packet: &PacketScratch<A>, flow: &mut FlowValue
 pub fn remove_closed(key: &FlowKey) {
     // Another CPU may have removed it already.
     FINISHED_TCP.remove(key).unwrap_or(());
-}
-
-/// Updates the timestamp only if it has changed. The two directions run on different CPUs, so a write per
-/// packet would bounce the cache line.
-#[inline(always)]
-fn update_last_seen<A: Family>(packet: &PacketScratch<A>, value: &mut FlowValue) {
-    if value.last_seen_s != packet.now_s {
-        value.last_seen_s = packet.now_s;
-    }
 }
 
 /// Removes the fragment entry of a datagram that goes to the node's stack. An earlier datagram to a published

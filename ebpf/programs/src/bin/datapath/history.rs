@@ -15,6 +15,7 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{HISTORY, HISTORY_QUOTAS, setting};
 use crate::scratch::{FROM_OUTSIDE, Scratch};
+use crate::shared::SharedMap;
 
 /// Records the packet if it was selected. Returns `verdict`, so that the caller needs no stack to keep it.
 #[inline(always)]
@@ -75,15 +76,13 @@ fn add<A: Family>(scratch: &Scratch<A>, period: u32) {
     } else {
         kind.ifindex % HISTORY_INTERFACE_SLOTS
     };
-    let Some(own) = HISTORY_QUOTAS.get_ptr_mut(slot) else {
+    let Some(own) = HISTORY_QUOTAS.shared(slot) else {
         return;
     };
-    let Some(total) = HISTORY_QUOTAS.get_ptr_mut(HISTORY_TOTAL_SLOT) else {
+    let Some(total) = HISTORY_QUOTAS.shared(HISTORY_TOTAL_SLOT) else {
         return;
     };
-    // SAFETY: the slots differ, and hold plain integers that any CPU may write.
-    let (own, total) = unsafe { (&mut *own, &mut *total) };
-    if own.charge(total, period, is_outside) {
+    if own.update(|own| total.update(|total| own.charge(total, period, is_outside))) {
         // The insert fails if another CPU has just added the kind, or if the map is full. User space infers
         // a full map from the number of entries.
         HISTORY.insert(kind, &1, u64::from(BPF_NOEXIST)).unwrap_or(());

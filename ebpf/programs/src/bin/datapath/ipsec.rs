@@ -13,28 +13,25 @@ use skep_ebpf_programs::headers::Headers;
 
 use crate::family::Family;
 use crate::maps::IPSEC_SEEN;
+use crate::shared::SharedMap;
 use crate::skb::Skb;
 
-/// Returns 1 if the kernel has decrypted the packet. Until that has happened once, only the packets that can
+/// Whether the kernel has decrypted the packet. Until that has happened once, only the packets that can
 /// open a flow are checked, which saves a helper call.
 #[inline(never)]
-pub fn is_decrypted<A: Family>(skb: &Skb, headers: &Headers<A>) -> u32 {
-    let Some(seen) = IPSEC_SEEN.get_ptr_mut(0) else {
-        return 0;
+pub fn is_decrypted<A: Family>(skb: &Skb, headers: &Headers<A>) -> bool {
+    let Some(seen) = IPSEC_SEEN.shared(0) else {
+        return false;
     };
-    // SAFETY, here and below: the value is a plain integer that any CPU may write.
-    if unsafe { *seen } == 0 && !headers.opens() {
-        return 0;
+    if seen.get() == 0 && !headers.opens() {
+        return false;
     }
     let mut state = MaybeUninit::<XfrmState>::uninit();
     let size = size_of::<XfrmState>() as u32;
     // SAFETY: `size` is the size of `state`, which the helper only writes.
     if unsafe { bpf_skb_get_xfrm_state(skb.raw(), 0, state.as_mut_ptr(), size, 0) } != 0 {
-        return 0;
+        return false;
     }
-    // Write only a change, because all CPUs read this entry.
-    if unsafe { *seen } == 0 {
-        unsafe { *seen = 1 };
-    }
-    1
+    seen.ensure(1);
+    true
 }

@@ -20,6 +20,7 @@ use crate::maps::{
     mesh_vni, mesh_vni_forwarded, node,
 };
 use crate::scratch::{NetworkScratch, PacketScratch, ReplyScratch, ReturnPath, Scratch};
+use crate::shared::field;
 use crate::skb::Skb;
 use crate::transmit::{
     endpoint_key, is_container, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour,
@@ -213,7 +214,6 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
             scratch.mesh.origin == u32::from(ORIGIN_UPLINK) && scratch.packet.headers.protocol == TCP;
         if is_outside_tcp
             && flood_protection::must_retransmit(&scratch.packet, &mut scratch.handshakes, scratch.port.hash)
-                != 0
         {
             return Verdict::drop(DropReason::SynFlood);
         }
@@ -233,14 +233,10 @@ fn deliver<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     } else if let Some(found) = flows::find(&scratch.packet.key, FLOW_MESH) {
         // Update the flow's return path, because a failover or a change of upstream routing may have moved
         // the client's packets to another entry node.
-        if found.value.return_node != scratch.mesh.entry
-            || found.value.origin != scratch.mesh.origin as u8
-            || found.value.flags != flags
-        {
-            found.value.return_node = scratch.mesh.entry;
-            found.value.origin = scratch.mesh.origin as u8;
-            found.value.flags = flags;
-        }
+        let flow = found.flow;
+        field!(flow.return_node).ensure(scratch.mesh.entry);
+        field!(flow.origin).ensure(scratch.mesh.origin as u8);
+        field!(flow.flags).ensure(flags);
         if flows::touch_forward(&scratch.packet, found) {
             flood_protection::record_handshake(&scratch.packet, &mut scratch.handshakes);
         }
@@ -278,15 +274,16 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     // Outside clients choose their own ports, so a reply to them could look like a request.
     scratch.history.is_selected = 0;
     scratch.packet.read_clock();
-    let dialed_be = A::of(&found.value.dialed);
-    let return_node = found.value.return_node;
-    let origin = found.value.origin;
-    let flags = found.value.flags;
+    let flow = found.flow;
+    let dialed_be = flow.dialed();
+    let return_node = field!(flow.return_node).get();
+    let origin = field!(flow.origin).get();
+    let flags = field!(flow.flags).get();
     scratch.packet.to = Tuple {
         source_be: dialed_be,
-        source_port_be: found.value.dialed_port_be,
+        source_port_be: field!(flow.dialed_port_be).get(),
         destination_be: client.0,
-        destination_port_be: flows::client_port(found.value, client.1),
+        destination_port_be: flow.client_port(client.1),
     };
     flows::touch_reverse(&scratch.packet, found);
     let client_be = client.0;

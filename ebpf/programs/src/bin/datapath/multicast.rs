@@ -16,6 +16,7 @@ use crate::family::Family;
 use crate::global_functions::global;
 use crate::maps::{BROADCAST_ADDRESSES, INTERFACES, MULTICAST_QUOTAS, MULTICAST_RECEIVERS, ReadMap};
 use crate::scratch::Scratch;
+use crate::shared::SharedMap;
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, out_of};
 use crate::verdict::count_dropped_copy;
@@ -98,11 +99,8 @@ fn check_and_prepare<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
 /// Counts `copies` against the sender's quota. Returns `false` if they exceed it.
 #[inline(always)]
 fn take_quota<A: Family>(scratch: &Scratch<A>, copies: u32) -> bool {
-    let Some(quota) = MULTICAST_QUOTAS.get_ptr_mut(scratch.sender.container % MULTICAST_BUCKETS) else {
-        return false;
-    };
-    // SAFETY: the value is plain integers that any CPU may write.
-    unsafe { &mut *quota }.take(scratch.packet.now_s, copies)
+    let quota = MULTICAST_QUOTAS.shared(scratch.sender.container % MULTICAST_BUCKETS);
+    quota.is_some_and(|quota| quota.update(|quota| quota.take(scratch.packet.now_s, copies)))
 }
 
 global! {

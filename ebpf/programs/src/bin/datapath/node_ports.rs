@@ -38,16 +38,16 @@ fn is_suspect_error<A: Family>(headers: &Headers<A>) -> bool {
 pub fn is_client<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let headers = &scratch.packet.headers;
     let (protocol, port_be) = (headers.protocol, headers.tuple.source_port_be);
-    has_number(protocol, port_be) && (is_vxlan(protocol, port_be) || is_client_a_node(scratch) != 0)
+    has_number(protocol, port_be) && (is_vxlan(protocol, port_be) || is_client_a_node(scratch))
 }
 
 global! {
-    fn is_client_a_node(scratch) -> u32 = look_up_client
+    fn is_client_a_node(scratch) -> bool = look_up_client
 }
 
 #[inline(always)]
-fn look_up_client<A: Family>(scratch: &mut Scratch<A>) -> u32 {
-    u32::from(is_node(scratch.packet.headers.tuple.source_be))
+fn look_up_client<A: Family>(scratch: &mut Scratch<A>) -> bool {
+    is_node(scratch.packet.headers.tuple.source_be)
 }
 
 #[inline(always)]

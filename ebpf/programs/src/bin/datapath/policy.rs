@@ -5,7 +5,6 @@
 //! receiver's node drops it silently, in case the sender's node has older rules.
 
 use aya_ebpf::bindings::BPF_NOEXIST;
-use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
     DropReason, FIRST_EPHEMERAL_PORT, FLOW_POLICY, FlowFlags, FlowKey, FlowState, FlowValue, HostAliasValue,
     RuleKey, Sample, ViolationKey, Workload, WorkloadFlags,
@@ -24,6 +23,7 @@ use crate::multicast_replies;
 use crate::peer_reset::is_bare_reset;
 use crate::policy_rules;
 use crate::scratch::{NetworkScratch, Path, Scratch};
+use crate::shared::{SharedMap, field};
 
 /// Checks a packet between two endpoints of `scratch.network.vni`. With `is_translated`, the receiver is the
 /// destination in `scratch.packet.to`. Returns [`Verdict::UNDECIDED`] if the packet may pass.
@@ -108,25 +108,26 @@ fn check_packet<A: Family>(scratch: &mut Scratch<A>, local: LocalEnds) -> Verdic
     let Some(found) = flows::find(&scratch.packet.key, FLOW_POLICY) else {
         return check_untracked(scratch, local);
     };
-    let is_reply = found.value.flags != direction;
-    if is_request(&scratch.packet.headers) && (is_reply || is_closed(found.value)) {
+    let flow = found.flow;
+    let is_reply = field!(flow.flags).get() != direction;
+    if is_request(&scratch.packet.headers) && (is_reply || flow.is_closed()) {
         return check_untracked(scratch, local);
     }
     scratch.policy.role = if is_reply { Sample::REPLY } else { Sample::REQUEST };
     // An address from a DNS rule must not expire while it is in use. One renewal per second is enough.
-    if found.value.last_seen_s != scratch.packet.now_s && !is_reply && !is_closed(found.value) {
+    if field!(flow.last_seen_s).get() != scratch.packet.now_s && !is_reply && !flow.is_closed() {
         policy_rules::renew_address(scratch);
     }
-    if found.value.generation() != scratch.policy.generation {
-        scratch.policy.pattern = found.value.pattern();
+    if flow.decision().generation() != scratch.policy.generation {
+        scratch.policy.pattern = flow.decision().pattern();
         let decision = policy_rules::evaluate(scratch, u32::from(is_reply)).for_open_flow();
         if !decision.is_enforced() {
             let generation = generation_for(scratch, decision);
-            found.value.set_decision(generation, scratch.policy.pattern);
+            flow.set_decision(generation, scratch.policy.pattern);
             if !is_reply {
                 report(scratch, decision, local);
             }
-        } else if is_closed(found.value) {
+        } else if flow.is_closed() {
             return reject(scratch, decision, local);
         } else if !is_bare_reset(&scratch.packet.headers) {
             // The changed rules forbid the connection. Only one reset may still pass, which closes the flow.
@@ -146,8 +147,10 @@ fn record_packet<A: Family>(scratch: &Scratch<A>, found: flows::Found, is_reply:
     if is_reply != 0 {
         flows::touch_reverse(&scratch.packet, found);
     } else {
-        if found.value.pattern() != 0 || scratch.policy.path.receiver_be.is_none() {
-            infer_reply_state(&scratch.packet.headers, found.value);
+        if found.flow.decision().pattern() != 0 || scratch.policy.path.receiver_be.is_none() {
+            found
+                .flow
+                .update_state(|state| infer_reply_state(&scratch.packet.headers, state));
         }
         flows::touch_forward(&scratch.packet, found);
     }
@@ -320,7 +323,7 @@ fn is_untracked_reply<A: Family>(scratch: &mut Scratch<A>, decision: Decision, l
             subject: scratch.policy.client.service,
             peer: RuleKey::HOST_PORTS,
         };
-        let is_reply = can_reply && policy_rules::has_port(scratch, port) != 0;
+        let is_reply = can_reply && policy_rules::has_port(scratch, port);
         scratch.policy.is_reply_only = u32::from(is_reply && decision.is_enforced());
         return is_reply;
     }
@@ -421,9 +424,8 @@ fn count_violation<A: Family>(scratch: &mut Scratch<A>, decision: Decision) -> u
         is_audited: u32::from(decision.is_audited()),
     };
     let key = &scratch.policy.violation;
-    match VIOLATIONS.get_ptr_mut(key) {
-        // SAFETY: one number. Concurrent updates may lose a count.
-        Some(packets) => unsafe { *packets += 1 },
+    match VIOLATIONS.shared(key) {
+        Some(packets) => packets.set(packets.get() + 1),
         // The insert fails only if another CPU has just inserted the key.
         None => VIOLATIONS.insert(key, &1, u64::from(BPF_NOEXIST)).unwrap_or(()),
     }

@@ -13,6 +13,7 @@ use crate::maps::{
     EGRESS_NETWORKS, LOCAL_ADDRESSES, NODE_ADDRESSES, OWN_ADDRESSES, RESOLVED, RULES, ReadMap, WORKLOADS,
 };
 use crate::scratch::{NetworkScratch, Scratch};
+use crate::shared::{SharedMap, field};
 use crate::transmit::endpoint_key;
 
 /// A result of [`allows_egress`]: an exclusion closes the destination, so no DNS name may open it.
@@ -21,12 +22,12 @@ const EXCLUDED: u32 = 2;
 global! {
     /// Copies the workloads at the ends of `scratch.policy.path` to `client` and `server`. The client is the
     /// sender, or the receiver if `is_reply` is 1. An end that is not an endpoint gets a zeroed workload.
-    /// Returns 0 if an endpoint has no workload yet.
-    pub fn load_workloads(scratch, is_reply: u32) -> u32 = copy_workloads
+    /// Returns `false` if an endpoint has no workload yet.
+    pub fn load_workloads(scratch, is_reply: u32) -> bool = copy_workloads
 }
 
 #[inline(always)]
-fn copy_workloads<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> u32 {
+fn copy_workloads<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> bool {
     let policy = &mut scratch.policy;
     let (sender, receiver) = if is_reply == 0 {
         (&mut policy.client, &mut policy.server)
@@ -34,7 +35,7 @@ fn copy_workloads<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> u32 {
         (&mut policy.server, &mut policy.client)
     };
     let has_sender = copy_workload(scratch.network.vni, policy.path.sender_be, sender);
-    u32::from(copy_workload(scratch.network.vni, policy.path.receiver_be, receiver) && has_sender)
+    copy_workload(scratch.network.vni, policy.path.receiver_be, receiver) && has_sender
 }
 
 #[inline(always)]
@@ -59,7 +60,7 @@ global! {
 
 #[inline(always)]
 fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> Decision {
-    if load_workloads(scratch, is_reply) == 0 {
+    if !load_workloads(scratch, is_reply) {
         return Decision::deny(DropReason::UnknownWorkload);
     }
     let path = &scratch.policy.path;
@@ -80,7 +81,7 @@ fn evaluate_connection<A: Family>(scratch: &mut Scratch<A>, is_reply: u32) -> De
     let mut egress = Decision::ALLOW;
     if has_egress_rules && is_outside {
         let found = allows_egress(scratch, port);
-        if found == EXCLUDED || (found == 0 && allows_by_name(scratch, port) == 0) {
+        if found == EXCLUDED || (found == 0 && !allows_by_name(scratch, port)) {
             egress = egress_violation;
         }
     }
@@ -193,31 +194,31 @@ fn find_egress_rule<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
 }
 
 global! {
-    /// Returns 1 if a DNS name in the client's egress rules has resolved to `scratch.policy.destination`.
-    fn allows_by_name(scratch, port: u32) -> u32 = find_pattern
+    /// Whether a DNS name in the client's egress rules has resolved to `scratch.policy.destination`.
+    fn allows_by_name(scratch, port: u32) -> bool = find_pattern
 }
 
 #[inline(always)]
-fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
+fn find_pattern<A: Family>(scratch: &mut Scratch<A>, port: u32) -> bool {
     let subject = scratch.policy.client.egress_subject();
     // An open connection stays allowed after its resolved address expires, but not after its rule is removed.
     if scratch.policy.pattern != 0 && allows(scratch, subject, scratch.policy.pattern, port) {
-        return 1;
+        return true;
     }
     let Some(resolved) = RESOLVED.read(&scratch.policy.destination) else {
-        return 0;
+        return false;
     };
     if resolved.expires_s < scratch.packet.now_s {
-        return 0;
+        return false;
     }
     for at in 0..resolved.patterns.len() {
         let pattern = resolved.patterns[at];
         if pattern != 0 && allows(scratch, subject, pattern, port) {
             scratch.policy.pattern = pattern;
-            return 1;
+            return true;
         }
     }
-    0
+    false
 }
 
 global! {
@@ -236,10 +237,9 @@ fn extend_lifetime<A: Family>(scratch: &mut Scratch<A>) -> u32 {
         return 0;
     };
     scratch.policy.destination = EgressKey::new(client.service, path.destination_be.address());
-    if let Some(resolved) = RESOLVED.get_ptr_mut(&scratch.policy.destination) {
-        // SAFETY: the entry stays readable for this run, and any CPU may write the expiry.
-        let expires_s = unsafe { &mut (*resolved).expires_s };
-        *expires_s = (*expires_s).max(scratch.packet.now_s + RESOLVED_LIFETIME_S);
+    if let Some(resolved) = RESOLVED.shared(&scratch.policy.destination) {
+        let until_s = scratch.packet.now_s + RESOLVED_LIFETIME_S;
+        field!(resolved.expires_s).update(|expires_s| *expires_s = until_s.max(*expires_s));
     }
     0
 }
@@ -247,18 +247,18 @@ fn extend_lifetime<A: Family>(scratch: &mut Scratch<A>) -> u32 {
 #[inline(always)]
 fn allows<A: Family>(scratch: &mut Scratch<A>, subject: u64, peer: u64, port: u32) -> bool {
     scratch.policy.rule = RuleKey { subject, peer };
-    has_port(scratch, port) != 0
+    has_port(scratch, port)
 }
 
 global! {
-    /// Returns 1 if the entry `scratch.policy.rule` exists, and has this port of the packet's protocol.
-    pub fn has_port(scratch, port: u32) -> u32 = look_up_port
+    /// Whether the entry `scratch.policy.rule` exists, and has this port of the packet's protocol.
+    pub fn has_port(scratch, port: u32) -> bool = look_up_port
 }
 
 #[inline(always)]
-fn look_up_port<A: Family>(scratch: &mut Scratch<A>, port: u32) -> u32 {
+fn look_up_port<A: Family>(scratch: &mut Scratch<A>, port: u32) -> bool {
     let ports = RULES.read(&scratch.policy.rule);
-    u32::from(ports.is_some_and(|ports| ports.contains(scratch.packet.headers.protocol, port as u16)))
+    ports.is_some_and(|ports| ports.contains(scratch.packet.headers.protocol, port as u16))
 }
 
 /// Whether the address belongs to a node, is a floating IP, or stands for the container's host.

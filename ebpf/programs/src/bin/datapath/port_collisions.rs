@@ -17,19 +17,20 @@
 //! `port_marks.rs` marks the ports that need a search. For all other ports, a packet of an established flow
 //! costs one array read.
 
-use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::hash::SNAT_PORTS;
-use skep_ebpf_common::{Address, DropReason, FLOW_VIP, FlowFlags, FlowValue};
+use skep_ebpf_common::{DropReason, FLOW_VIP, FlowFlags};
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, TCP_ACK, TCP_FIN, TCP_RST, Tuple, UDP};
 use skep_ebpf_programs::scalar::Scalar;
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::family::Family;
+use crate::flow::Flow;
 use crate::flows;
 use crate::global_functions::global;
 use crate::maps::{ENDPOINTS, ReadMap};
 use crate::port_marks::Mark;
 use crate::scratch::{NO_PORT, PacketScratch, Scratch};
+use crate::shared::field;
 use crate::transmit::endpoint_key;
 
 /// The result of [`search`].
@@ -116,14 +117,14 @@ fn classify<A: Family>(packet: &PacketScratch<A>) -> Search {
     let Some(found) = flows::find(&packet.key, FLOW_VIP) else {
         return Search::Free;
     };
-    let (flow, tuple) = (found.value, &packet.headers.tuple);
-    let is_own = !flow.task.is_none()
-        && A::of(&flow.dialed) == tuple.destination_be
-        && flows::client_port(flow, packet.key.client_port_be) == tuple.source_port_be;
-    if flow.flags.contains(FlowFlags::COLLIDED) {
+    let (flow, tuple) = (found.flow, &packet.headers.tuple);
+    let is_own = !flow.is_disabled()
+        && flow.dialed::<A>() == tuple.destination_be
+        && flow.client_port(packet.key.client_port_be) == tuple.source_port_be;
+    if field!(flow.flags).get().contains(FlowFlags::COLLIDED) {
         // The connection moves to another port. The disabled flow keeps this port in use until it expires.
         if is_own && packet.headers.opens() {
-            flow.task = Address::default();
+            flow.disable();
         }
         return Search::InUse;
     }
@@ -133,13 +134,13 @@ fn classify<A: Family>(packet: &PacketScratch<A>) -> Search {
     // A direct connection with its real port needs no flow, so it collides only with flows to the same task.
     let needs_no_flow = packet.key.client_port_be == tuple.source_port_be
         && A::of(&packet.key.server) != tuple.destination_be;
-    let is_unrelated = needs_no_flow && A::of(&flow.task) != tuple.destination_be;
+    let is_unrelated = needs_no_flow && flow.task::<A>() != tuple.destination_be;
     // The task's socket may be in TIME_WAIT, and respond to the SYN with a bare ACK. If the closed flow
     // translated that ACK, the client would not see it, and would wait a second to retransmit the SYN.
-    if needs_no_flow && !is_unrelated && is_closed(flow) && packet.headers.opens() {
-        flow.task = Address::default();
+    if needs_no_flow && !is_unrelated && flow.is_closed() && packet.headers.opens() {
+        flow.disable();
     }
-    if is_unrelated || flow.task.is_none() || is_closed(flow) {
+    if is_unrelated || flow.is_disabled() || flow.is_closed() {
         Search::Free
     } else {
         Search::InUse
@@ -174,17 +175,17 @@ pub fn create_flow<A: Family>(packet: &mut PacketScratch<A>) -> bool {
 /// The first bare ACK is translated all the same. The client responds to it with a reset, which `vip.rs`
 /// drops. Linux then retransmits the SYN within milliseconds instead of after a second.
 #[inline(always)]
-pub fn is_for_direct_connection<A: Family>(headers: &Headers<A>, flow: &mut FlowValue) -> bool {
+pub fn is_for_direct_connection<A: Family>(headers: &Headers<A>, flow: &Flow) -> bool {
     if headers.accepts() {
-        flow.flags = FlowFlags::empty();
+        field!(flow.flags).set(FlowFlags::empty());
         return false;
     }
-    let has_collided = flow.flags.contains(FlowFlags::COLLIDED);
+    let has_collided = field!(flow.flags).get().contains(FlowFlags::COLLIDED);
     if has_collided || headers.form != FORM_UNFRAGMENTED || headers.tcp_flags & (TCP_ACK | TCP_RST) != TCP_ACK
     {
         return has_collided;
     }
-    flow.flags = FlowFlags::COLLIDED;
+    field!(flow.flags).set(FlowFlags::COLLIDED);
     mark_collision(headers.tuple.destination_port_be);
     headers.segment().has_data || headers.tcp_flags & TCP_FIN != 0
 }
@@ -208,12 +209,11 @@ fn separate_direct_flow<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
         return Verdict::PASS;
     }
     if scratch.packet.headers.protocol == UDP {
-        if let Some(found) = flows::find(&scratch.packet.key, FLOW_VIP)
-            && A::of(&found.value.task) == scratch.packet.headers.tuple.destination_be
-            && found.value.flags != FlowFlags::BYPASSED
+        if let Some(flows::Found { flow, .. }) = flows::find(&scratch.packet.key, FLOW_VIP)
+            && flow.task::<A>() == scratch.packet.headers.tuple.destination_be
             && scratch.packet.headers.opens()
         {
-            found.value.flags = FlowFlags::BYPASSED;
+            field!(flow.flags).ensure(FlowFlags::BYPASSED);
         }
         return Verdict::PASS;
     }
@@ -229,7 +229,7 @@ fn separate_direct_flow<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
     }
     packet.read_clock();
     packet.new_flow_vip_be = A::default();
-    if result == Search::Free || continue_flow(packet) == 0 {
+    if result == Search::Free || !continue_flow(packet) {
         if !opens {
             return Verdict::PASS;
         }
@@ -242,17 +242,17 @@ fn separate_direct_flow<A: Family>(scratch: &mut Scratch<A>) -> Verdict {
     Verdict::UNDECIDED
 }
 
-/// Records the packet in the flow under `packet.key`. Returns 0 if there is no flow, or if the packet reopens
+/// Records the packet in the flow under `packet.key`. Returns `false` if there is no flow, or if the packet reopens
 /// a closed one. This is a separate function, because the verifier rejects a program that keeps an empty
 /// lookup result across a call: its payload is an uninitialized register.
 #[inline(never)]
-fn continue_flow<A: Family>(packet: &PacketScratch<A>) -> u32 {
+fn continue_flow<A: Family>(packet: &PacketScratch<A>) -> bool {
     match flows::find(&packet.key, FLOW_VIP) {
-        Some(found) if !(packet.headers.opens() && is_closed(found.value)) => {
+        Some(found) if !(packet.headers.opens() && found.flow.is_closed()) => {
             flows::touch_forward(packet, found);
-            1
+            true
         }
-        _ => 0,
+        _ => false,
     }
 }
 

@@ -8,9 +8,10 @@ use aya_ebpf::maps::Array;
 use skep_ebpf_programs::headers::UDP;
 
 use crate::maps::{COLLISION_PORTS, VIP_PORTS};
+use crate::shared::{Shared, SharedMap};
 
 /// A port's byte in one of the maps.
-pub struct Mark(Option<&'static mut u8>);
+pub struct Mark(Option<&'static Shared<u8>>);
 
 impl Mark {
     /// The mark of a TCP client port that has had a collision (`port_collisions.rs`).
@@ -27,23 +28,19 @@ impl Mark {
 
     #[inline(always)]
     fn at(map: &Array<[u8; 256]>, first_row: u32, port_be: u16) -> Self {
-        let row = map.get_ptr_mut(first_row | u32::from(port_be >> 8));
-        // SAFETY: plain numbers that any CPU may write.
-        Self(row.and_then(|row| unsafe { &mut *row }.get_mut(usize::from(port_be & 0xff))))
+        let row = map.shared(first_row | u32::from(port_be >> 8));
+        Self(row.and_then(|row| row.elements().get(usize::from(port_be & 0xff))))
     }
 
     #[inline(always)]
     pub fn is_set(&self) -> bool {
-        self.0.as_deref().is_some_and(|mark| *mark != 0)
+        self.0.is_some_and(|mark| mark.get() != 0)
     }
 
-    /// Writes only a change, because all CPUs read the marks.
     #[inline(always)]
     pub fn set(self) {
-        if let Some(mark) = self.0
-            && *mark == 0
-        {
-            *mark = 1;
+        if let Some(mark) = self.0 {
+            mark.ensure(1);
         }
     }
 }

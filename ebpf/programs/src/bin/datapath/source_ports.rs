@@ -27,6 +27,7 @@ use crate::maps::{
     ENDPOINTS, PORT_CLAIMS, PUBLISHED, ReadMap, SOURCE_PORTS, UDP_CLIENTS, UDP_SENDERS, UPLINKS,
 };
 use crate::scratch::{PacketScratch, PortScratch, Scratch};
+use crate::shared::{Shared, SharedMap, field};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, to_local};
 use crate::{backend_row, flows};
@@ -37,18 +38,18 @@ const TRACKED_S: u32 = 25;
 
 global! {
     /// Marks a container's UDP packet if it must leave from a published port. `ifindex` is the interface of
-    /// the route to the peer. Returns 1 if the packet was marked.
-    pub fn from_task(skb, scratch, ifindex: u32) -> u32 = claim_and_mark
+    /// the route to the peer. Returns whether the packet was marked.
+    pub fn from_task(skb, scratch, ifindex: u32) -> bool = claim_and_mark
 }
 
 #[inline(always)]
-fn claim_and_mark<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, ifindex: u32) -> u32 {
+fn claim_and_mark<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, ifindex: u32) -> bool {
     let task = endpoint_key(scratch.network.vni, scratch.packet.headers.source_be);
     let target_port_be = scratch.packet.headers.tuple.source_port_be;
     let published_port_be = published_port(&task, target_port_be);
     // A mark of network policy must stay. Replies reach `from_peer` only through an uplink with a program.
     if published_port_be == 0 || skb.mark() != 0 || UPLINKS.get_ptr(ifindex).is_none() {
-        return 0;
+        return false;
     }
     scratch.packet.read_clock();
     let key = ClaimKey {
@@ -57,13 +58,14 @@ fn claim_and_mark<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, ifindex: u
         published_port_be,
     };
     if let Some(claim) = find(&key, scratch.packet.now_s) {
-        if claim.task.network != task.network || A::of(&claim.task.address) != A::of(&task.address) {
-            return 0;
+        let owner = field!(claim.task).get();
+        if owner.network != task.network || A::of(&owner.address) != A::of(&task.address) {
+            return false;
         }
         refresh(claim, &scratch.packet);
     } else {
         if scratch.packet.headers.form == FORM_ERROR || !is_free(&key, scratch) {
-            return 0;
+            return false;
         }
         let claim = ClaimValue {
             task,
@@ -72,11 +74,11 @@ fn claim_and_mark<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, ifindex: u
             pad: 0,
         };
         if PORT_CLAIMS.insert(&key, &claim, u64::from(BPF_ANY)).is_err() {
-            return 0;
+            return false;
         }
     }
     skb.set_mark(SOURCE_PORT_MARK);
-    1
+    true
 }
 
 /// Whether the routing mesh serves the port in this address family, and the peer cannot have a flow to
@@ -102,8 +104,8 @@ fn is_free<A: Family>(key: &ClaimKey, scratch: &Scratch<A>) -> bool {
     }
     let hash = flow_hash(port.seed, &key.peer, key.peer_port_be, key.published_port_be, UDP) as u32;
     UDP_CLIENTS
-        .get(hash % CLIENT_SLOTS)
-        .is_some_and(|slot| !slot.may_contain(hash, scratch.packet.now_s))
+        .shared(hash % CLIENT_SLOTS)
+        .is_some_and(|slot| !slot.get().may_contain(hash, scratch.packet.now_s))
 }
 
 global! {
@@ -124,13 +126,12 @@ fn deliver_or_record<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verd
     let now_s = scratch.packet.now_s;
     // Once conntrack may have forgotten the flow, the firewall must decide about the peer as a new client.
     let Some(claim) = find(&key, now_s).filter(|claim| {
-        !is_filtered(&scratch.port) || claim.expires_s + TRACKED_S > now_s + UDP_PEER_LIFETIME_S
+        !is_filtered(&scratch.port) || field!(claim.expires_s).get() + TRACKED_S > now_s + UDP_PEER_LIFETIME_S
     }) else {
         if scratch.port.published.tasks != 0
-            && let Some(slot) = UDP_CLIENTS.get_ptr_mut(scratch.port.hash % CLIENT_SLOTS)
+            && let Some(slot) = UDP_CLIENTS.shared(scratch.port.hash % CLIENT_SLOTS)
         {
-            // SAFETY: two numbers that any CPU may write.
-            unsafe { &mut *slot }.record(scratch.port.hash, now_s);
+            slot.update(|slot| slot.record(scratch.port.hash, now_s));
         }
         return Verdict::UNDECIDED;
     };
@@ -144,15 +145,16 @@ fn deliver_or_record<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verd
         skb.set_mark(REPLY_ONLY_MARK);
         return Verdict::PASS;
     }
-    let Some(endpoint) = ENDPOINTS.read(&claim.task) else {
+    let task = field!(claim.task).get();
+    let Some(endpoint) = ENDPOINTS.read(&task) else {
         return Verdict::drop(DropReason::NoSuchEndpoint);
     };
-    let task_be = A::of(&claim.task.address);
+    let task_be = A::of(&task.address);
     let ifindex = endpoint.ifindex;
     let mac = task_be.mac(endpoint.mac_tail);
     scratch.packet.to = scratch.packet.headers.tuple;
     scratch.packet.to.destination_be = task_be;
-    scratch.packet.to.destination_port_be = claim.target_port_be;
+    scratch.packet.to.destination_port_be = field!(claim.target_port_be).get();
     if translate(skb, scratch) != 0 {
         return Verdict::drop(DropReason::RewriteFailed);
     }
@@ -169,24 +171,19 @@ fn is_filtered(port: &PortScratch) -> bool {
 
 /// Looks up a claim. A claim ends when it is idle, or when its task or port is removed.
 #[inline(always)]
-fn find(key: &ClaimKey, now_s: u32) -> Option<&'static mut ClaimValue> {
-    let pointer = PORT_CLAIMS.get_ptr_mut(key)?;
-    // SAFETY: the entry stays readable for this run even if it is evicted meanwhile; fields are plain
-    // numbers.
-    let claim = unsafe { &mut *pointer };
-    if claim.expires_s <= now_s || published_port(&claim.task, claim.target_port_be) != key.published_port_be
-    {
-        return None;
-    }
-    Some(claim)
+fn find(key: &ClaimKey, now_s: u32) -> Option<&'static Shared<ClaimValue>> {
+    let claim = PORT_CLAIMS.shared(key)?;
+    let value = claim.get();
+    let is_valid =
+        value.expires_s > now_s && published_port(&value.task, value.target_port_be) == key.published_port_be;
+    is_valid.then_some(claim)
 }
 
-/// Extends a claim. Writes only once per second, because the two directions run on different CPUs.
+/// Extends a claim.
 #[inline(always)]
-fn refresh<A: Family>(claim: &mut ClaimValue, packet: &PacketScratch<A>) {
-    let expires_s = packet.now_s + UDP_PEER_LIFETIME_S;
-    if packet.headers.form != FORM_ERROR && claim.expires_s != expires_s {
-        claim.expires_s = expires_s;
+fn refresh<A: Family>(claim: &Shared<ClaimValue>, packet: &PacketScratch<A>) {
+    if packet.headers.form != FORM_ERROR {
+        field!(claim.expires_s).ensure(packet.now_s + UDP_PEER_LIFETIME_S);
     }
 }
 

@@ -73,12 +73,12 @@ impl<A: Family> Node for Scratch<A> {
 
     #[inline(always)]
     fn has_flow(&mut self, task: u32) -> bool {
-        flow_lookup::at_task(self, task) != 0
+        flow_lookup::at_task(self, task)
     }
 
     #[inline(always)]
     fn scan(&mut self) -> bool {
-        flow_lookup::at_all_tasks(self) != 0
+        flow_lookup::at_all_tasks(self)
     }
 
     #[inline(always)]

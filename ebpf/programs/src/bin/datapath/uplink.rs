@@ -111,7 +111,7 @@ pub fn run<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) -> Verdict {
     if !is_published
         || scratch.port.published.flags.contains(PublishedFlags::HOST)
         || (!is_floating_ip && migration_passthrough::is_passed(&scratch.port, &scratch.packet.headers))
-        || ipsec::is_decrypted(skb, &scratch.packet.headers) != 0
+        || ipsec::is_decrypted(skb, &scratch.packet.headers)
     {
         if form == FORM_FIRST_FRAGMENT {
             flows::remove_fragment_entry(&mut scratch.packet);

@@ -2,10 +2,12 @@
 //! reason. See `ebpf/common/src/drop_reason.rs` for the reasons and their texts.
 
 use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
+use aya_ebpf::maps::PerCpuArray;
 use skep_ebpf_common::{CbSlot, Counter, Outcome};
 use skep_ebpf_programs::verdict::Verdict;
 
 use crate::maps::{COUNTERS, DROPS};
+use crate::shared::SharedMap;
 use crate::skb::Skb;
 
 #[inline(always)]
@@ -43,16 +45,17 @@ pub fn count_dropped_copy(reason: u32) {
 #[inline(always)]
 fn count_drop(reason: u32) {
     count(Counter::Dropped);
-    if let Some(slot) = DROPS.get_ptr_mut(reason) {
-        // SAFETY: this CPU's own slot.
-        unsafe { *slot += 1 };
-    }
+    add_one(&DROPS, reason);
 }
 
 #[inline(always)]
 fn count(slot: Counter) {
-    if let Some(counter) = COUNTERS.get_ptr_mut(slot as u32) {
-        // SAFETY: this CPU's own slot.
-        unsafe { *counter += 1 };
+    add_one(&COUNTERS, slot as u32);
+}
+
+#[inline(always)]
+pub fn add_one(counters: &PerCpuArray<u64>, slot: u32) {
+    if let Some(counter) = counters.shared(slot) {
+        counter.set(counter.get() + 1);
     }
 }

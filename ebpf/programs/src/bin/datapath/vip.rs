@@ -5,10 +5,9 @@
 
 use aya_ebpf::bindings::BPF_ANY;
 use aya_ebpf::helpers::bpf_get_prandom_u32;
-use skep_ebpf_common::flow_state::is_closed;
 use skep_ebpf_common::{
-    Address, BackendKey, DropReason, EndpointFlags, EndpointValue, FLOW_VIP, FlowFlags, FlowKey, FlowState,
-    MARK_GONE, MARK_SILENT, MARK_UNREACHABLE, PolicyFlags,
+    BackendKey, DropReason, EndpointFlags, EndpointValue, FLOW_VIP, FlowFlags, FlowKey, FlowState, MARK_GONE,
+    MARK_SILENT, MARK_UNREACHABLE, PolicyFlags,
 };
 use skep_ebpf_programs::headers::{FORM_UNFRAGMENTED, Headers, TCP, Tuple, UDP};
 use skep_ebpf_programs::policy_decision::LocalEnds;
@@ -21,6 +20,7 @@ use crate::maps::{BACKENDS, ENDPOINTS, ReadMap, VIP_COUNTERS, is_gone, is_marked
 use crate::port_collisions::{self, Search};
 use crate::port_marks::Mark;
 use crate::scratch::{NetworkScratch, PacketScratch, Scratch};
+use crate::shared::{SharedMap, field};
 use crate::skb::Skb;
 use crate::transmit::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::{flows, policy, reject};
@@ -80,15 +80,16 @@ fn find_flow_or_pick<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, backend
         // Treat the flow as unknown if it has no task. The function `reverse` clears the task to disable a
         // flow.
         Some(found)
-            if !found.value.task.is_none()
+            if !found.flow.is_disabled()
                 && !(opens
-                    && (is_closed(found.value)
-                        || !is_serving(&scratch.network, &packet.headers, A::of(&found.value.task)))) =>
+                    && (found.flow.is_closed()
+                        || !is_serving(&scratch.network, &packet.headers, found.flow.task::<A>()))) =>
         {
-            if found.value.flags == FlowFlags::BYPASSED {
-                found.value.flags = FlowFlags::empty();
+            let flow = found.flow;
+            if field!(flow.flags).get() == FlowFlags::BYPASSED {
+                field!(flow.flags).set(FlowFlags::empty());
             }
-            let task_be = A::of(&found.value.task);
+            let task_be = found.flow.task::<A>();
             flows::touch_forward(packet, found);
             set_forward(packet, task_be);
         }
@@ -136,13 +137,13 @@ fn hairpin_reply<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScra
     let Some(found) = flows::find(&packet.key, FLOW_VIP) else {
         return false;
     };
-    if A::of(&found.value.task) != from.source_be {
+    if found.flow.task::<A>() != from.source_be {
         return false;
     }
     packet.to = Tuple {
         source_be: from.destination_be,
         destination_be: from.source_be,
-        destination_port_be: flows::client_port(found.value, from.destination_port_be),
+        destination_port_be: found.flow.client_port(from.destination_port_be),
         ..from
     };
     flows::touch_reverse(packet, found);
@@ -168,12 +169,13 @@ pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratc
     let Some(found) = flows::find(&packet.key, FLOW_VIP) else {
         return false;
     };
-    if A::of(&found.value.task) != from.source_be || found.value.flags == FlowFlags::BYPASSED {
+    let flow = found.flow;
+    if flow.task::<A>() != from.source_be || field!(flow.flags).get() == FlowFlags::BYPASSED {
         return false;
     }
-    if !found.value.reverse.contains(FlowState::SEEN)
+    if !field!(flow.reverse).get().contains(FlowState::SEEN)
         && packet.headers.protocol == TCP
-        && port_collisions::is_for_direct_connection(&packet.headers, found.value)
+        && port_collisions::is_for_direct_connection(&packet.headers, flow)
     {
         return false;
     }
@@ -181,13 +183,13 @@ pub fn reverse<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratc
     // A SYN-ACK on a closed flow means that the client has reused its port to call the task directly, without
     // the VIP. Disable the flow by clearing its task. Removing the flow would not work during an upgrade,
     // because the next lookup would copy it back from the previous layout's tables.
-    if packet.headers.accepts() && is_closed(found.value) {
-        found.value.task = Address::default();
+    if packet.headers.accepts() && found.flow.is_closed() {
+        found.flow.disable();
         return false;
     }
     packet.to = Tuple {
-        source_be: A::of(&found.value.dialed),
-        destination_port_be: flows::client_port(found.value, from.destination_port_be),
+        source_be: found.flow.dialed::<A>(),
+        destination_port_be: found.flow.client_port(from.destination_port_be),
         ..from
     };
     flows::touch_reverse(packet, found);
@@ -219,11 +221,11 @@ fn is_serving<A: Family>(network: &NetworkScratch<A>, headers: &Headers<A>, task
 #[inline(never)]
 fn next_turn<A: Family>(packet: &PacketScratch<A>, network: &NetworkScratch<A>) -> u32 {
     let key = endpoint_key(network.vni, packet.headers.tuple.destination_be);
-    if let Some(counter) = VIP_COUNTERS.get_ptr_mut(&key) {
-        // SAFETY: one number that any CPU may write. After a lost update, a task gets two turns.
-        let counter = unsafe { &mut *counter };
-        *counter = counter.wrapping_add(1);
-        return *counter;
+    if let Some(counter) = VIP_COUNTERS.shared(&key) {
+        // After a lost update, a task gets two turns.
+        let turn = counter.get().wrapping_add(1);
+        counter.set(turn);
+        return turn;
     }
     // SAFETY: helper without arguments.
     let first = unsafe { bpf_get_prandom_u32() };
@@ -264,18 +266,19 @@ fn pick<A: Family>(packet: &mut PacketScratch<A>, network: &NetworkScratch<A>, b
 /// Marks a flow as reset, because its task is gone.
 #[inline(never)]
 fn end(key: &FlowKey) {
-    if let Some(found) = flows::find(key, FLOW_VIP) {
-        found.value.reverse |= FlowState::RST;
+    if let Some(flows::Found { flow, .. }) = flows::find(key, FLOW_VIP) {
+        field!(flow.reverse).update(|state| *state |= FlowState::RST);
     }
 }
 
 global! {
-    /// Creates the flow that translates the packet to `scratch.packet.to`. Returns 0 if the table is full.
-    fn open_flow(scratch) -> u32 = set_key_and_create
+    /// Creates the flow that translates the packet to `scratch.packet.to`. Returns `false` if the table is
+    /// full.
+    fn open_flow(scratch) -> bool = set_key_and_create
 }
 
 #[inline(always)]
-fn set_key_and_create<A: Family>(scratch: &mut Scratch<A>) -> u32 {
+fn set_key_and_create<A: Family>(scratch: &mut Scratch<A>) -> bool {
     let packet = &mut scratch.packet;
     let (client_be, client_port_be) = (packet.headers.tuple.source_be, packet.to.source_port_be);
     let (vip_be, port_be) = (packet.new_flow_vip_be, packet.to.destination_port_be);
@@ -289,7 +292,7 @@ fn set_key_and_create<A: Family>(scratch: &mut Scratch<A>) -> u32 {
         port_be,
     );
     packet.value.task = packet.to.destination_be.address();
-    u32::from(port_collisions::create_flow(packet))
+    port_collisions::create_flow(packet)
 }
 
 /// Rewrites the packet to `scratch.packet.to`, and sends it. Creates a new flow only after the policy check,
@@ -318,7 +321,7 @@ pub fn deliver_translated<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>) ->
             return verdict;
         }
     }
-    if !scratch.packet.new_flow_vip_be.is_none() && open_flow(scratch) == 0 {
+    if !scratch.packet.new_flow_vip_be.is_none() && !open_flow(scratch) {
         return Verdict::refuse(DropReason::FlowTableFull);
     }
     let remote = if ifindex == 0 {
