@@ -23,7 +23,7 @@ use crate::core::nft_syntax::{nft_set, port_matches, port_set};
 use crate::core::ports::{Port, PortRecord, protocol_name, ranges};
 use crate::firewall::core::alias_chains::{self, from_aliases};
 use crate::firewall::core::mark_chains;
-use crate::host_ports::core::docker_settings::ForwardedClients;
+use crate::host_ports::core::docker_settings::Access;
 use crate::links::core::interfaces::{ENDPOINT_GROUP, HOST_NAME};
 
 /// The name of Skep's nftables table, which is in the family `inet`.
@@ -40,7 +40,7 @@ pub struct FirewallInputs<'a> {
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a ConnectedEndpoint>,
     /// The IPv4 clients of these ports that the firewall forwards. The others use the proxy, or are refused.
-    pub forwarded_clients: ForwardedClients,
+    pub forwarded_clients: Access,
     pub gwbridge: Option<&'a GwbridgeEntry>,
     pub names: InterfaceNames,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
@@ -62,14 +62,14 @@ pub struct FirewallInputs<'a> {
 impl FirewallInputs<'_> {
     /// The endpoints to which the firewall forwards the clients of their host ports.
     pub fn forwarded(&self) -> &[&ConnectedEndpoint] {
-        match self.forwarded_clients {
-            ForwardedClients::None => &[],
-            _ => &self.locals,
+        match self.forwarded_clients.is_forwarded() {
+            true => &self.locals,
+            false => &[],
         }
     }
 
     /// Returns the rules that send the `clients` which match `source` to `chain`, if they are forwarded.
-    fn client_rules(&self, clients: ForwardedClients, source: &str, chain: &str) -> String {
+    fn client_rules(&self, clients: Access, source: &str, chain: &str) -> String {
         match self.client_condition(clients).as_str() {
             "" => format!("\t\t{source} goto {chain}\n"),
             condition => format!("\t\t{source} {condition} goto {chain}\n\t\t{source} accept\n"),
@@ -77,7 +77,7 @@ impl FirewallInputs<'_> {
     }
 
     /// Matches those of `clients` that are forwarded; empty if all are.
-    fn client_condition(&self, clients: ForwardedClients) -> String {
+    fn client_condition(&self, clients: Access) -> String {
         match self.forwarded_clients >= clients {
             true => String::new(),
             false => is_confined(),
@@ -160,7 +160,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let not_switching = names.other_input(&inputs.switching_bridges);
     let is_forged = format!("meta iifkind \"bridge\" {not_switching} fib saddr . iif oif missing");
     let gwbridge = inputs.gwbridge.map_or_else(String::new, |bridge| {
-        let clients = inputs.client_condition(ForwardedClients::All);
+        let clients = inputs.client_condition(Access::All);
         let ports = mesh_rules(inputs, "") + &port_rules(inputs, &clients, |local| alias_of(inputs, local));
         alias_chains::chains(bridge, inputs.node_address, &ports, names)
     });
@@ -178,10 +178,9 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
         let rules = containers.iter().map(|source| format!("\t\t{source} {rule}\n"));
         rules.collect()
     };
-    let overlay_rules =
-        |source: &String| inputs.client_rules(ForwardedClients::All, source, "skep_host_ports");
+    let overlay_rules = |source: &String| inputs.client_rules(Access::All, source, "skep_host_ports");
     let container_clients = String::from_iter(containers.iter().map(overlay_rules))
-        + &inputs.client_rules(ForwardedClients::Bridges, &from_bridges, "skep_host_ports_direct");
+        + &inputs.client_rules(Access::Bridges, &from_bridges, "skep_host_ports_direct");
     let masquerade = from_containers(&format!(
         "oifgroup != {ENDPOINT_GROUP} oifname != \"{HOST_NAME}\" masquerade"
     ));
@@ -457,7 +456,7 @@ impl<'a> FirewallInputs<'a> {
             ports,
             dedicated: Vec::new(),
             locals: Vec::new(),
-            forwarded_clients: ForwardedClients::All,
+            forwarded_clients: Access::All,
             gwbridge: None,
             names: InterfaceNames::default(),
             open_bridges: BTreeSet::new(),

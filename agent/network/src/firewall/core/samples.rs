@@ -26,7 +26,7 @@ use crate::firewall::core::ruleset::{DedicatedPort, FirewallInputs, script};
 use crate::firewall::core::ufw::plan::{Plan, Target};
 use crate::firewall::core::ufw::rules::Rules;
 use crate::firewall::core::{confined_host_ports, docker_user, ufw};
-use crate::host_ports::core::docker_settings::ForwardedClients;
+use crate::host_ports::core::docker_settings::Access;
 use crate::host_ports::core::ipv6::{self as host_ports_ipv6, Ipv6Forward};
 use crate::links::core::interfaces::LOOPBACK_INDEX;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
@@ -140,7 +140,7 @@ fn host_script(interface: &str) -> String {
         ports: &BTreeSet::from(ports),
         dedicated: vec![dedicated],
         locals: vec![&container],
-        forwarded_clients: ForwardedClients::All,
+        forwarded_clients: Access::All,
         gwbridge: Some(&gwbridge),
         open_bridges: BTreeSet::from([LOOPBACK_INDEX]),
         switching_bridges: BTreeSet::from([LOOPBACK_INDEX]),

@@ -44,7 +44,7 @@ impl<'a> DirectPorts<'a> {
         {
             let address = routed_addresses(local, locals, routed).first().copied();
             let open =
-                external_records(local).filter(|record| restrictions.access(record) == Access::Forwarded);
+                external_records(local).filter(|record| restrictions.access(record) >= Access::Proxied);
             ports.extend(open.map(|record| (record, address)));
         }
         Self {
@@ -188,6 +188,7 @@ mod tests {
         let restrictions = Restrictions {
             bridges,
             has_ipv6_rules: false,
+            filters_input: [false; 2],
             tables,
         };
         DirectPorts::new(

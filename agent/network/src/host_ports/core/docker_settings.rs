@@ -12,59 +12,54 @@ use crate::core::nft_syntax::family;
 use crate::core::ports::{PortRecord, group_by_cause, protocol_name};
 use crate::core::problems::Problem;
 
-/// How the clients of one address family reach a host port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// How the clients of one address family reach a host port. From `Proxied` on, the proxy serves the clients that the
+/// firewall does not forward, and `INPUT` decides about them. Each value forwards more than the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
-    /// The firewall forwards those that it can, and the proxy serves the others.
-    Forwarded,
-    /// Only through the proxy, so that `INPUT` decides.
-    Proxied,
     Closed,
     /// In Swarm, the IPv6 rules in `DOCKER-USER` would decide. They cannot match in Skep, where containers have no
     /// IPv6 address on `docker_gwbridge`. So only the node itself is admitted.
     Unfilterable,
-}
-
-/// The IPv4 clients of host ports that the firewall forwards. Each value includes the earlier ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ForwardedClients {
-    None,
-    /// Other hosts, the node's processes, and confined containers, which count as outside clients.
+    Proxied,
+    /// Forwards other hosts, the node's processes, and confined containers, which count as outside clients.
     Outside,
-    /// Containers on Docker's bridge networks.
+    /// Also forwards containers on Docker's bridge networks.
     Bridges,
-    /// Containers on overlay networks.
+    /// Also forwards containers on overlay networks.
     All,
 }
 
-/// In Swarm, a node's containers reach its host ports through docker-proxy, so `INPUT` decides. Without that
-/// proxy, Docker forwards them, and `enable_icc=false` on `docker_gwbridge` refuses those on overlay networks.
-pub fn forwarded_clients(bridges: &Bridges, filters_input: bool) -> ForwardedClients {
-    let dockerd = &bridges.dockerd;
-    let needs_proxy = filters_input || dockerd.leaves_forwarding;
-    match ipv4_access(bridges) {
-        Access::Forwarded if dockerd.lacks_proxy && !bridges.has_icc => ForwardedClients::Bridges,
-        Access::Forwarded if dockerd.lacks_proxy || !needs_proxy => ForwardedClients::All,
-        Access::Forwarded if bridges.forwards_bridges => ForwardedClients::Bridges,
-        Access::Forwarded => ForwardedClients::Outside,
-        _ => ForwardedClients::None,
+impl Access {
+    /// In Swarm, a node's containers reach its host ports through docker-proxy, so `INPUT` decides. Without that
+    /// proxy, Docker forwards them, and `enable_icc=false` on `docker_gwbridge` refuses those on overlay networks.
+    pub fn ipv4(bridges: &Bridges, filters_input: bool) -> Self {
+        let Bridges { ports, dockerd, .. } = bridges;
+        match (dockerd.lacks_iptables, dockerd.lacks_proxy) {
+            _ if ports.lacks_nat_v4 || dockerd.is_incomplete => Self::Closed,
+            (true, true) => Self::Closed,
+            (true, false) => Self::Proxied,
+            (false, true) if bridges.has_icc => Self::All,
+            (false, true) => Self::Bridges,
+            (false, false) if !filters_input && !dockerd.leaves_forwarding => Self::All,
+            (false, false) if bridges.forwards_bridges => Self::Bridges,
+            (false, false) => Self::Outside,
+        }
     }
-}
 
-fn ipv4_access(bridges: &Bridges) -> Access {
-    access(
-        bridges,
-        bridges.ports.lacks_nat_v4,
-        bridges.dockerd.lacks_iptables,
-    )
-}
+    /// `has_rules` is whether `DOCKER-USER` would have to decide about the port.
+    fn ipv6(bridges: &Bridges, filters_input: bool, has_rules: bool) -> Self {
+        let Bridges { ports, dockerd, .. } = bridges;
+        match (!ports.has_ipv6 || dockerd.lacks_ip6tables, dockerd.lacks_proxy) {
+            _ if ports.lacks_nat_v6 || dockerd.is_incomplete => Self::Closed,
+            (true, true) => Self::Closed,
+            (false, _) if has_rules => Self::Unfilterable,
+            _ if filters_input => Self::Proxied,
+            _ => Self::All,
+        }
+    }
 
-fn access(bridges: &Bridges, lacks_nat: bool, needs_proxy: bool) -> Access {
-    match needs_proxy {
-        _ if lacks_nat || bridges.dockerd.is_incomplete => Access::Closed,
-        true if bridges.dockerd.lacks_proxy => Access::Closed,
-        true => Access::Proxied,
-        false => Access::Forwarded,
+    pub fn is_forwarded(self) -> bool {
+        self > Self::Proxied
     }
 }
 
@@ -73,25 +68,18 @@ pub struct Restrictions<'a> {
     pub bridges: &'a Bridges,
     /// Whether the IPv6 chain `DOCKER-USER` may refuse a packet.
     pub has_ipv6_rules: bool,
+    /// Whether the host filters its input, for IPv4 and for IPv6.
+    pub filters_input: [bool; 2],
     pub tables: &'a Tables,
 }
 
 impl Restrictions<'_> {
     pub fn access(&self, record: &PortRecord) -> Access {
         if record.host_ip.is_ipv4() {
-            return ipv4_access(self.bridges);
+            return Access::ipv4(self.bridges, self.filters_input[0]);
         }
-        let Bridges { ports, dockerd, .. } = self.bridges;
-        match access(
-            self.bridges,
-            ports.lacks_nat_v6,
-            !ports.has_ipv6 || dockerd.lacks_ip6tables,
-        ) {
-            // `ipv6.rs` forwards clients only while the host filters no IPv6 input.
-            Access::Proxied => Access::Forwarded,
-            Access::Forwarded if self.has_ipv6_rules && !self.is_restricted(record) => Access::Unfilterable,
-            other => other,
-        }
+        let has_rules = self.has_ipv6_rules && !self.is_restricted(record);
+        Access::ipv6(self.bridges, self.filters_input[1], has_rules)
     }
 
     /// Whether the port's owner has said who may connect.
@@ -113,12 +101,10 @@ impl Restrictions<'_> {
         const NOT_LOCAL: &str = "iifname != \"lo\" ";
         let rule = |record: &PortRecord| {
             let clients = match self.access(record) {
-                Access::Forwarded if record.host_ip.is_ipv4() && self.bridges.dockerd.lacks_proxy => {
-                    NOT_LOCAL
-                }
-                Access::Forwarded | Access::Proxied => return None,
                 Access::Closed => "",
                 Access::Unfilterable => NOT_LOCAL,
+                _ if record.host_ip.is_ipv4() && self.bridges.dockerd.lacks_proxy => NOT_LOCAL,
+                _ => return None,
             };
             let destination = match record.host_ip {
                 address if !address.is_unspecified() => format!("{} daddr {address}", family(address)),
@@ -182,16 +168,13 @@ mod tests {
     /// The oracle compares the other cases with Swarm, but has no Engine 29.
     #[test]
     fn engine_29_forwards_bridge_networks_past_input() {
-        for (forwards_bridges, expected) in [
-            (false, ForwardedClients::Outside),
-            (true, ForwardedClients::Bridges),
-        ] {
+        for (forwards_bridges, expected) in [(false, Access::Outside), (true, Access::Bridges)] {
             let bridges = Bridges {
                 forwards_bridges,
                 ..Bridges::default()
             };
-            assert_eq!(forwarded_clients(&bridges, true), expected);
-            assert_eq!(forwarded_clients(&bridges, false), ForwardedClients::All);
+            assert_eq!(Access::ipv4(&bridges, true), expected);
+            assert_eq!(Access::ipv4(&bridges, false), Access::All);
         }
     }
 
@@ -200,12 +183,12 @@ mod tests {
         let mut bridges = Bridges::default();
         let mut follow = |pid, json| {
             bridges.follow_dockerd((pid, 1), Settings::parse(&CommandLine::default(), json));
-            (ipv4_access(&bridges), bridges.dockerd_id.0)
+            (Access::ipv4(&bridges, false), bridges.dockerd_id.0)
         };
         assert_eq!(follow(1, "{"), (Access::Closed, 0));
         assert_eq!(follow(1, r#"{"iptables": false}"#), (Access::Proxied, 1));
         assert_eq!(follow(2, "{"), (Access::Proxied, 1));
-        assert_eq!(follow(3, ""), (Access::Forwarded, 3));
-        assert_eq!(follow(4, "{"), (Access::Forwarded, 3));
+        assert_eq!(follow(3, ""), (Access::All, 3));
+        assert_eq!(follow(4, "{"), (Access::All, 3));
     }
 }

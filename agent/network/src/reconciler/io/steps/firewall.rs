@@ -11,7 +11,7 @@ use crate::firewall::core::ruleset::{self, FirewallInputs};
 use crate::firewall::core::{confined_host_ports, docker_user, nft_events, stale_flows, ufw};
 use crate::firewall::io::nftables;
 use crate::host_ports::core::client_addresses::DirectPorts;
-use crate::host_ports::core::docker_settings::{Access, Restrictions, forwarded_clients};
+use crate::host_ports::core::docker_settings::{Access, Restrictions};
 use crate::host_ports::core::ipv6 as host_ports_ipv6;
 use crate::mesh::core::{ipv6_hairpin, source_port_remap};
 use crate::peers::core::peer_addresses;
@@ -34,6 +34,7 @@ impl NetworkReconciler {
         let restrictions = Restrictions {
             bridges: values.bridge_owners.read(run),
             has_ipv6_rules: user_rules.has_ipv6_rules,
+            filters_input: [user_rules.input.ipv4, user_rules.input.ipv6],
             tables,
         };
         let host_ports = Vec::from_iter(locals.values().flat_map(|local| &local.ports).copied());
@@ -42,8 +43,7 @@ impl NetworkReconciler {
             .extend(user_rules.problem(&restrictions.bridges.residents));
         let ipv6_servers = self.features.ipv6_servers.sync(locals, routed_ipv6);
         let mut ipv6_forwards = ipv6_servers.clone();
-        ipv6_forwards.retain(|forward| restrictions.access(&forward.record) == Access::Forwarded);
-        ipv6_forwards.retain(|_| !user_rules.input.ipv6);
+        ipv6_forwards.retain(|forward| restrictions.access(&forward.record).is_forwarded());
         let mut direct_ports = DirectPorts::new(&restrictions, locals, routed_ipv6);
         if let Some(ports) = direct_ports.reachable() {
             let closures = &mut self.features.closures;
@@ -61,7 +61,7 @@ impl NetworkReconciler {
             ports: &(&published_ports(assignments) - values.occupied_ports.read(run)),
             dedicated: ruleset::dedicated_ports(tables),
             locals: locals.values().collect(),
-            forwarded_clients: forwarded_clients(restrictions.bridges, user_rules.input.ipv4),
+            forwarded_clients: Access::ipv4(restrictions.bridges, user_rules.input.ipv4),
             gwbridge: tables.gwbridge.as_ref(),
             open_bridges: values.open_bridges.read(run).clone(),
             switching_bridges: values.switching_bridges.read(run).clone(),

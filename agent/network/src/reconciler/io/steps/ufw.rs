@@ -6,7 +6,7 @@ use skep_host::options::MeshFirewall;
 use crate::closures::core::spared::Closure;
 use crate::firewall::core::ufw::plan::Plan;
 use crate::firewall::core::ufw::targets;
-use crate::host_ports::core::docker_settings::{ForwardedClients, forwarded_clients};
+use crate::host_ports::core::docker_settings::Access;
 use crate::reconciler::core::step_run::StepRun;
 use crate::reconciler::io::node::NetworkReconciler;
 
@@ -23,7 +23,7 @@ impl NetworkReconciler {
                 ports.extend(targets::in_mesh(tables));
             }
             // The clients of the proxy pass ufw's own chains.
-            if forwarded_clients(values.bridge_owners.read(run), true) != ForwardedClients::None {
+            if Access::ipv4(values.bridge_owners.read(run), true).is_forwarded() {
                 let (assignments, locals) = (values.assignments.read(run), values.endpoints.read(run));
                 ports.extend(targets::on_host(assignments, locals, tables));
             }
