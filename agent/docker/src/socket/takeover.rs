@@ -1,33 +1,22 @@
-//! `skep docker-socket on` and `off`. Both restart Docker, and both can be repeated after a failed step. The
-//! switch is refused if Docker is in Swarm mode, `docker.socket` is missing, or dockerd opens its own socket.
+//! `skep docker-socket on` and `off`. Both restart Docker, and both can be repeated after a failed step.
 
-use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
-use skep_common::{default_if_not_found, text_file};
+use skep_common::text_file;
 use skep_host::docker_socket::{
-    DEFAULT_SOCKET, DROP_IN, ENGINE_SOCKET, current_engine_socket, engine_socket, is_taken,
-    swarm_mode_message,
+    DEFAULT_SOCKET, ENGINE_SOCKET, current_engine_socket, engine_socket, is_taken,
 };
-use skep_host::io::systemd::{is_active, systemctl};
+use skep_host::io::systemd::is_active;
 use skep_host::say;
 
-use super::dockerd_unit::{
-    dockerd_command, has_unit, is_running_or_starting, listen_config, settings_file, settings_file_in,
-    starts_in_swarm_mode,
-};
-use super::listen_addresses::{self, ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
+use super::dockerd_unit::{dockerd_command, is_running_or_starting, settings_file_in};
+use super::drop_in::{RELAY_UNIT, RELEASED_DROP_IN, move_engine_socket, restore_engine_socket};
+use super::listen_addresses::{TCP_BYPASS_REMEDY, tcp_bypass_warning};
 use super::live_restore_switch::{self, Marker};
+use super::preconditions::{check_host, check_listen_config, refuse_swarm_mode};
 use super::restart::{Consent, Restart};
-use super::{daemon_json, live_restore};
 use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
-
-/// The path that the systemd drop-in is renamed to while [`release`] runs. systemd ignores the file under
-/// this name.
-const RELEASED_DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.released";
-const RELAY_UNIT: &str = "skep-docker.socket";
 
 /// Lets plain `docker` commands reach Skep.
 ///
@@ -86,52 +75,6 @@ pub async fn release(consent: Consent) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks the preconditions of [`take`]. Changes nothing.
-///
-/// # Errors
-/// Fails if [`take`] would refuse for any reason other than Swarm mode.
-pub async fn check() -> anyhow::Result<()> {
-    check_host()?;
-    live_restore::configured(&settings_file().await?)?;
-    check_listen_config().await.map(drop)
-}
-
-async fn check_listen_config() -> anyhow::Result<ListenConfig> {
-    // The unit may have been fixed since Docker started.
-    systemctl(&["daemon-reload"]).await?;
-    let listening = listen_config().await?;
-    if let Some((text, remedy)) = &listening.blocker {
-        bail!("{text}. To fix it, {remedy}");
-    }
-    Ok(listening)
-}
-
-fn check_host() -> anyhow::Result<()> {
-    skep_ebpf_loader::check_programs()?;
-    if let Err(findings) = skep_ebpf_loader::check_kernel() {
-        bail!("Skep cannot run on this host:\n  {}", findings.join("\n  "));
-    }
-    ensure!(
-        sd_notify::booted()?,
-        "this host was not started by systemd, which holds the sockets"
-    );
-    ensure!(
-        has_unit(RELAY_UNIT),
-        "there is no systemd unit {RELAY_UNIT}, which the package of Skep has"
-    );
-    Ok(())
-}
-
-/// Fails if the Engine is in Swarm mode. If the Engine is stopped, looks for its swarm state file instead.
-async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
-    let is_in_swarm_mode = match engine.info().await {
-        Ok(info) => info.swarm_active,
-        Err(_) => starts_in_swarm_mode().await,
-    };
-    ensure!(!is_in_swarm_mode, swarm_mode_message(engine.socket()));
-    Ok(())
-}
-
 /// Removes what Docker's Swarm mode has left on this host. This is part of the socket takeover, because every
 /// migration from Swarm mode includes that step.
 async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
@@ -149,62 +92,6 @@ async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// Moves the Engine's socket and starts the relay. `opens_own` is true if dockerd does not use systemd's socket
-/// activation yet.
-async fn move_engine_socket(marker: Marker, restart: &Restart, opens_own: bool) -> anyhow::Result<()> {
-    let before = fs::read_to_string(DROP_IN).unwrap_or_default();
-    let settings = &settings_file().await?;
-    let planned = if opens_own {
-        listen_addresses::plan_socket_activation(settings)?
-    } else {
-        None
-    };
-    let hosts = match &planned {
-        Some((_, marker)) => marker,
-        // Keep the undo comment of an earlier attempt, if there is one.
-        None => listen_addresses::undo_comment(&before).unwrap_or_default(),
-    };
-    let text = format!(
-        "# Made by `skep docker-socket on`, removed by `skep docker-socket off`.\n{}\n{hosts}\n\
-         [Socket]\nListenStream=\nListenStream={ENGINE_SOCKET}\n",
-        marker.comment()
-    );
-    let dir = Path::new(DROP_IN)
-        .parent()
-        .context("the drop-in has a directory")?;
-    fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-    fs::write(DROP_IN, text).with_context(|| format!("write {DROP_IN}"))?;
-    if let Some((text, _)) = planned {
-        daemon_json::replace(settings, &text)?;
-    }
-    restart.run(&["enable", "--now", RELAY_UNIT]).await
-}
-
-/// `has_turned_on` is true if this command has turned live-restore on. It may have failed to record that.
-async fn restore_engine_socket(restart: &Restart, has_turned_on: bool) -> anyhow::Result<()> {
-    if is_taken() {
-        fs::rename(DROP_IN, RELEASED_DROP_IN).with_context(|| format!("rename {DROP_IN}"))?;
-    }
-    let drop_in = fs::read_to_string(RELEASED_DROP_IN).unwrap_or_default();
-    listen_addresses::restore(&settings_file().await?, &drop_in)?;
-    let relay = ["disable", "--now", RELAY_UNIT, "skep-docker.service"];
-    restart.run(&relay).await?;
-    // systemd leaves the stale socket file behind.
-    remove(Path::new(ENGINE_SOCKET).parent(), |dir| fs::remove_dir_all(dir))?;
-    if has_turned_on || Marker::parse(&drop_in) == Marker::On {
-        live_restore_switch::turn_off().await?;
-    }
-    remove(Some(Path::new(RELEASED_DROP_IN)), |file| fs::remove_file(file))?;
-    // Fails harmlessly if the directory has other drop-ins.
-    drop(Path::new(DROP_IN).parent().map(fs::remove_dir));
-    Ok(())
-}
-
-fn remove(path: Option<&Path>, remove_fn: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
-    let Some(path) = path else { return Ok(()) };
-    default_if_not_found(remove_fn(path)).with_context(|| format!("remove {}", path.display()))
 }
 
 /// Lists the containers that mounted the old socket, on which nothing listens any more. The socket has

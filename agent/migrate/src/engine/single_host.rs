@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use skep_client::prompt::confirm;
 use skep_docker::socket::restart::Consent;
-use skep_docker::socket::takeover;
+use skep_docker::socket::{preconditions, takeover};
 use skep_host::core::node_addresses::is_local_address;
 use skep_host::io::system::interfaces;
 use skep_host::say;
@@ -88,7 +88,7 @@ pub async fn run(
     }
     let mut translated = reader.translate(&old, Some(only_node(&old)?))?;
     keep_address(only_node(&old)?, &mut addresses)?;
-    takeover::check().await?;
+    preconditions::check().await?;
     say!("{}\n", plan_output::render(&old, &translated));
     let mut prompt = "The services start in Skep. Continue?".to_string();
     let mut estimate = None;

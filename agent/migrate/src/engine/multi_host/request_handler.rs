@@ -16,7 +16,7 @@ use skep_client::json_accessors::{list, text};
 use skep_client::post_long_running;
 use skep_docker::engine::create::label;
 use skep_docker::socket::restart::Consent;
-use skep_docker::socket::takeover;
+use skep_docker::socket::{preconditions, takeover};
 use skep_host::core::node_addresses::is_local_address;
 use skep_host::docker_socket::is_taken;
 use skep_host::io::system::interfaces;
@@ -215,7 +215,7 @@ async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
         is_local_address(data_path, &interfaces()?),
         "no interface has the node's address {data_path}. Hosts behind NAT cannot move host by host"
     );
-    takeover::check().await
+    preconditions::check().await
 }
 
 /// Returns the address at which other hosts will reach this host's tunnel.
