@@ -8,7 +8,7 @@
 //!   [`request_line`] percent-encodes request targets. [`crypto_provider`] selects the crypto library.
 //! - Programs: [`hook`] runs a program that the user has configured. [`version`] has the version of this build.
 //! - Text: [`chain`] formats an error with its causes, and [`time_format`] a point in time.
-//!   [`socket_table`] parses the sockets in `/proc/net`.
+//!   [`socket_table`] parses the sockets in `/proc/net`, and [`mount_table`] the mounts.
 
 mod accept;
 pub mod address;
@@ -23,6 +23,7 @@ pub mod hook;
 pub mod http;
 pub mod json_lines;
 pub mod limiter;
+pub mod mount_table;
 pub mod pem_text;
 mod remove_tree;
 pub mod request_line;

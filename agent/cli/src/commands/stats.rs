@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use skep_client::output::Format;
 use skep_model::NodeUsageStats;
 use skep_model::api::containers::ContainerInfo;
@@ -107,19 +108,7 @@ fn table(rows: &[Usage]) -> String {
 }
 
 pub(super) fn format_bytes(count: u64) -> String {
-    let units = ["KiB", "MiB", "GiB", "TiB"];
-    let mut size = count as f64;
-    let mut unit = "B";
-    for larger in units {
-        if size < 1024.0 {
-            break;
-        }
-        (size, unit) = (size / 1024.0, larger);
-    }
-    match unit {
-        "B" => format!("{count} B"),
-        _ => format!("{size:.1} {unit}"),
-    }
+    ByteSize(count).display().iec().to_string()
 }
 
 #[cfg(test)]

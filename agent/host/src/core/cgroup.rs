@@ -3,33 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use skep_common::mount_table;
+
 /// The mount point and root cgroup of each cgroup hierarchy, by v1 controller. The key `""` is cgroup v2.
 pub type CgroupMounts = BTreeMap<String, (PathBuf, PathBuf)>;
 
 /// Parses `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
 pub fn parse_mounts(text: &str) -> CgroupMounts {
     let mut mounts = CgroupMounts::new();
-    for line in text.lines() {
-        let Some((mount, system)) = line.split_once(" - ") else {
-            continue;
+    for mount in mount_table::parse(text) {
+        let controllers = match mount.fs_type.as_str() {
+            "cgroup2" => vec![String::new()],
+            "cgroup" => mount.super_options.into_keys().collect(),
+            _ => continue,
         };
-        let mut words = mount.split(' ').skip(3);
-        let (Some(root), Some(mount_point)) = (words.next(), words.next()) else {
-            continue;
-        };
-        let mut system = system.split(' ');
-        let mount_point = (PathBuf::from(mount_point), PathBuf::from(root));
-        match (system.next(), system.nth(1)) {
-            (Some("cgroup2"), _) => {
-                mounts.insert(String::new(), mount_point);
-            }
-            (Some("cgroup"), Some(options)) => {
-                for option in options.split(',') {
-                    mounts.insert(option.to_string(), mount_point.clone());
-                }
-            }
-            _ => {}
-        }
+        let place = (mount.mount_point, PathBuf::from(mount.root));
+        mounts.extend(controllers.into_iter().map(|name| (name, place.clone())));
     }
     mounts
 }
@@ -53,12 +42,12 @@ mod tests {
 
     #[test]
     fn finds_cgroup_v1_and_v2_directories() {
-        let both = "33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+        let both = "33 32 0:30 / /sys/fs/cgroup/my\\040cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
                     40 32 0:40 /node /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n";
         let mounts = parse_mounts(both);
         let groups = "1:cpu,cpuacct:/docker/abc\n0::/node/docker/abc\n";
         let found = |controller| cgroup_dir(&mounts, groups, controller);
-        assert_eq!(found("cpuacct"), Some("/sys/fs/cgroup/cpu/docker/abc".into()));
+        assert_eq!(found("cpuacct"), Some("/sys/fs/cgroup/my cpu/docker/abc".into()));
         assert_eq!(found(""), Some("/sys/fs/cgroup/unified/docker/abc".into()));
         assert_eq!(found("memory"), None);
         assert_eq!(

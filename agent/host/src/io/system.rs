@@ -8,6 +8,7 @@ use std::path::Path;
 
 use nix::net::if_::InterfaceFlags;
 use nix::sys::statvfs::{FsFlags, statvfs};
+use procfs_core::{FromRead, Meminfo};
 use skep_common::address::wildcard;
 
 use crate::core::address::Interface;
@@ -70,12 +71,8 @@ pub fn source_address_for(remote: SocketAddr) -> Result<IpAddr, SystemError> {
 /// # Errors
 /// [`SystemError::Memory`].
 pub fn memory() -> Result<u64, SystemError> {
-    let text = std::fs::read_to_string("/proc/meminfo").map_err(SystemError::Memory)?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    total
-        .and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok())
-        .map(|kilobytes| kilobytes * 1024)
-        .ok_or_else(|| SystemError::Memory(std::io::ErrorKind::InvalidData.into()))
+    let memory = Meminfo::from_file("/proc/meminfo").map_err(std::io::Error::other);
+    Ok(memory.map_err(SystemError::Memory)?.mem_total)
 }
 
 /// The free space that root can use on a directory's file system.

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use procfs_core::net::InterfaceDeviceStatus;
+use procfs_core::{DiskStat, FromBufRead};
+
 /// Parses the number after the key `name` at the start of a line, as in `cpu.stat`.
 pub fn parse_value(text: &str, name: &str) -> Option<u64> {
     let lines = text.lines().filter_map(|line| line.split_once([' ', ':']));
@@ -44,17 +47,15 @@ pub struct InterfaceStats {
 
 /// Parses `/proc/PID/net/dev` into counters by interface.
 pub fn parse_net_dev(text: &str) -> BTreeMap<String, InterfaceStats> {
-    let interfaces = text.lines().filter_map(|line| line.split_once(':'));
-    let read = interfaces.map(|(name, numbers)| {
-        let numbers: Vec<u64> = numbers.split_ascii_whitespace().flat_map(str::parse).collect();
-        let number = |at: usize| numbers.get(at).copied().unwrap_or(0);
+    let interfaces = InterfaceDeviceStatus::from_buf_read(text.as_bytes()).map(|all| all.0);
+    let read = interfaces.unwrap_or_default().into_iter().map(|(name, device)| {
         let stats = InterfaceStats {
-            received: number(0),
-            received_packets: number(1),
-            sent: number(8),
-            sent_packets: number(9),
+            received: device.recv_bytes,
+            received_packets: device.recv_packets,
+            sent: device.sent_bytes,
+            sent_packets: device.sent_packets,
         };
-        (name.trim().to_string(), stats)
+        (name, stats)
     });
     read.collect()
 }
@@ -73,21 +74,14 @@ pub fn parse_diskstats(text: &str) -> BTreeMap<String, DiskStats> {
     /// The size of a sector in `/proc/diskstats`. It is always 512 bytes, whatever the disk's real sector
     /// size (Documentation/admin-guide/iostats.rst).
     const SECTOR_SIZE: u64 = 512;
-    let read = text.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let number = |at: usize| {
-            fields
-                .get(at)
-                .and_then(|field| field.parse::<u64>().ok())
-                .unwrap_or(0)
-        };
+    let read = text.lines().flat_map(DiskStat::from_line).map(|disk| {
         let stats = DiskStats {
-            reads: number(3),
-            read: number(5) * SECTOR_SIZE,
-            writes: number(7),
-            written: number(9) * SECTOR_SIZE,
+            reads: disk.reads,
+            read: disk.sectors_read * SECTOR_SIZE,
+            writes: disk.writes,
+            written: disk.sectors_written * SECTOR_SIZE,
         };
-        Some((fields.get(2)?.to_string(), stats))
+        (disk.name, stats)
     });
     read.collect()
 }
@@ -132,7 +126,7 @@ mod tests {
     fn parses_host_stats() {
         let stat = "cpu  10 1 5 900 30 2 3 4 0 0\ncpu0 5 1 2 450 15 1 1 2 0 0\ncpu1 5 0 3 450 15 1 2 2 0 0\nctxt 9\n";
         assert_eq!(parse_cpu_ticks(stat), (2, 21));
-        let dev = " face |bytes\n    lo: 99 1 0 0 0 0 0 0 99 1 0 0 0 0 0 0\n  eth0: 5 1 0 0 0 0 0 0 7 2 0 0 0 0 0 0\n";
+        let dev = "Inter-|\n face |bytes\n    lo: 99 1 0 0 0 0 0 0 99 1 0 0 0 0 0 0\n  eth0: 5 1 0 0 0 0 0 0 7 2 0 0 0 0 0 0\n";
         let passed = InterfaceStats {
             received: 5,
             received_packets: 1,

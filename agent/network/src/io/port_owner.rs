@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use skep_common::blocking::in_place;
+use skep_common::socket_table::{self, Socket};
 use tokio::time::Instant;
 
 /// How long the result of a search is reused.
@@ -59,31 +60,14 @@ fn find(address: IpAddr, port: u16, transport: &str) -> Option<Owner> {
 
 /// Returns the inodes of the sockets in a procfs `table` that listen on this address and port.
 fn inodes(table: &str, address: IpAddr, port: u16) -> Vec<String> {
-    let lines = table.lines().skip(1).filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (local, number) = fields.get(1)?.split_once(':')?;
+    let lines = table.lines().filter_map(|line| {
+        let Socket { local, remote, .. } = socket_table::parse(line).next()?;
         // Connected sockets are skipped, because they share the port of the listening socket.
-        let is_connected = fields.get(2)?.split_once(':')?.1 != "0000";
-        let local = parse(local)?;
-        let is_ours = !is_connected && u16::from_str_radix(number, 16) == Ok(port);
-        (is_ours && (local == address || local.is_unspecified()))
-            .then(|| fields.get(9).map(ToString::to_string))?
+        let is_ours = remote.port() == 0 && local.port() == port;
+        let inode = line.split_whitespace().nth(9)?;
+        (is_ours && (local.ip() == address || local.ip().is_unspecified())).then(|| inode.to_string())
     });
     lines.collect()
-}
-
-/// Parses an address from procfs, which prints 32-bit hex words in the machine's byte order.
-fn parse(text: &str) -> Option<IpAddr> {
-    let words = text.as_bytes().chunks(8).map(|word| {
-        let word = u32::from_str_radix(std::str::from_utf8(word).ok()?, 16).ok()?;
-        Some(word.to_ne_bytes())
-    });
-    let bytes: Vec<u8> = words.collect::<Option<Vec<_>>>()?.concat();
-    match bytes.len() {
-        4 => Some(Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?).into()),
-        16 => Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical()),
-        _ => None,
-    }
 }
 
 fn has_any_socket(process: &Path, sockets: &[String]) -> bool {
@@ -96,7 +80,7 @@ fn has_any_socket(process: &Path, sockets: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, UdpSocket};
+    use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
     use super::*;
 

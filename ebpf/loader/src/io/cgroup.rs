@@ -156,7 +156,7 @@ fn pin(pins: &Path, program: &str) -> PathBuf {
 /// Finds the mount point of the root cgroup.
 fn root() -> Result<PathBuf, CgroupError> {
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo").map_err(CgroupError::Mounts)?;
-    mounts.lines().find_map(cgroup2_root).ok_or(CgroupError::NoMount)
+    cgroup2_root(&mounts).ok_or(CgroupError::NoMount)
 }
 
 /// Whether the root of a cgroup2 file system is mounted. Without it, no programs can be attached to the
@@ -165,13 +165,14 @@ pub fn has_root() -> bool {
     root().is_ok()
 }
 
-/// The mount point in a line of mountinfo (proc(5)), if it is a cgroup2 file system's root.
-fn cgroup2_root(line: &str) -> Option<PathBuf> {
-    let (mount, kind) = line.split_once(" - ")?;
-    let mut fields = mount.split(' ').skip(3);
-    let root = fields.next()?;
-    let point = fields.next()?;
-    (kind.starts_with("cgroup2 ") && root == "/").then(|| PathBuf::from(point.replace("\\040", " ")))
+/// The mount point of a cgroup2 file system's root.
+fn cgroup2_root(table: &str) -> Option<PathBuf> {
+    let mut mounts = skep_common::mount_table::parse(table);
+    Some(
+        mounts
+            .find(|mount| mount.fs_type == "cgroup2" && mount.root == "/")?
+            .mount_point,
+    )
 }
 
 #[cfg(test)]

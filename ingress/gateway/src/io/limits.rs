@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::sysinfo::sysinfo;
 use parking_lot::Mutex;
 use skep_common::limiter::Source;
 use tokio::sync::{Notify, Semaphore};
@@ -252,10 +253,7 @@ pub fn memory_limit() -> Option<u64> {
 }
 
 fn host_memory() -> u64 {
-    let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = total.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
-    kib.map_or(1 << 30, |kib| kib * 1024)
+    sysinfo().map_or(1 << 30, |system| system.ram_total())
 }
 
 /// Raises the soft limit on file descriptors to the hard limit, and returns the resulting limit.

@@ -1,6 +1,7 @@
 //! `skep gateway stats`: shows what this node's gateway served in the last minute.
 //! `agent/network/src/gateway/core/stats.rs` does the counting.
 
+use bytesize::ByteSize;
 use skep_client::output::Output;
 use skep_model::api::Fallible;
 use skep_model::api::gateway::RouterStats;
@@ -58,16 +59,7 @@ fn format_duration(seconds: Option<f64>) -> String {
 }
 
 fn format_size(bytes: u64) -> String {
-    let units = ["B", "kB", "MB", "GB", "TB"];
-    let mut size = bytes as f64;
-    let mut unit = 0;
-    while size >= 1000.0 && unit + 1 < units.len() {
-        (size, unit) = (size / 1000.0, unit + 1);
-    }
-    match unit {
-        0 => format!("{bytes} B"),
-        _ => format!("{size:.1} {}", units[unit]),
-    }
+    ByteSize(bytes).display().si().to_string()
 }
 
 #[cfg(test)]
