@@ -1,17 +1,20 @@
-//! The scheduler's one interface to data: which nodes a task's volumes and databases allow, which they prefer,
-//! and why the task waits. `volume_data/` holds the rules.
+//! The one interface of the scheduler and the planners to data: which nodes a task's volumes and databases allow,
+//! which they prefer, and why the task waits. `volume_data/` holds the rules.
 
 use skep_model::*;
 
 use crate::constraint::Constraint;
 use crate::kept_tasks;
 use crate::state::{ClusterState, node_name};
+pub use crate::volume_data::clusters::is_cluster;
 use crate::volume_data::directory_pins::{self, PinnedDirectory};
-pub use crate::volume_data::local_volumes::Wait;
+pub use crate::volume_data::local_volumes::{Wait, is_unpinned};
 pub use crate::volume_data::pin_advice::{Obstacle, give_up_advice};
+pub use crate::volume_data::records::lookup::slot_of;
 use crate::volume_data::records::lookup::{self, LocalMount};
-use crate::volume_data::records::pins;
+pub use crate::volume_data::records::pins::{is_pinned, owner_slots, slot_rank};
 use crate::volume_data::records::placement::{DataPlacement, DataPreference};
+use crate::volume_data::records::{pins, service_groups};
 use crate::volume_data::{local_volumes, pin_advice};
 
 pub struct DataRules<'a> {
@@ -33,7 +36,7 @@ impl<'a> DataRules<'a> {
         let placement = DataPlacement::for_task(state, task);
         let previous = state.nodes.get(&task.volume_node);
         let with_data = constraints.zip(previous.or_else(|| state.nodes.get(placement.node_id()?)));
-        let exempt = with_data.filter(|(all, node)| local_volumes::is_unpinned(state, task, all, node));
+        let exempt = with_data.filter(|(all, node)| is_unpinned(state, task, all, node));
         DataRules {
             state,
             task,
@@ -145,7 +148,7 @@ impl Turn {
         if let Some(record) = own.find(|record| lookup::is_pinned(state, record)) {
             let user = local_volumes::user_of(task);
             Turn::Pinned(record.users.iter().take_while(|other| **other != user).count())
-        } else if directory_pins::find(state, task).is_some() {
+        } else if has_pinned_directory(state, task) {
             Turn::Pinned(0)
         } else if mounts.iter().all(LocalMount::creates_pin) {
             Turn::Independent
@@ -159,7 +162,17 @@ impl Turn {
 
 /// Whether the task's slot is pinned to a volume.
 pub fn has_pinned_slot(state: &ClusterState, task: &Task) -> bool {
-    pins::slot_rank(state, task) > 0
+    slot_rank(state, task) > 0
+}
+
+/// Whether the task is pinned to a bind-mounted database.
+pub fn has_pinned_directory(state: &ClusterState, task: &Task) -> bool {
+    directory_pins::find(state, task).is_some()
+}
+
+/// Whether the task must run beside other services, because they use the same volumes.
+pub fn shares_data(state: &ClusterState, task: &Task) -> bool {
+    service_groups::of_task(state, task).is_some()
 }
 
 /// Like [`has_pinned_slot`], for a task that is yet to be created.

@@ -11,10 +11,10 @@ use skep_model::*;
 use super::round::{Round, Services};
 use super::update;
 use crate::constraint::{self, Constraint};
+use crate::data_rules;
 use crate::generic_resources::ResourcePool;
 use crate::scheduler::node_info::reserved;
 use crate::state::*;
-use crate::volume_data::local_volumes;
 
 /// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest
 /// task first.
@@ -42,7 +42,7 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_res
             .or_insert_with(|| constraint::parse_all(spec.constraints()));
         let met = constraints.as_ref().is_none_or(|all| {
             constraint::all_met(all, node)
-                || task.volume_node == node.id && local_volumes::is_unpinned(round.state, task, all, node)
+                || task.volume_node == node.id && data_rules::is_unpinned(round.state, task, all, node)
         });
         let mut fits = || {
             let free = free.entry(&node.id).or_insert_with(|| FreeResources::new(node));

@@ -7,9 +7,9 @@
 use skep_model::*;
 
 use super::round::Round;
+use crate::data_rules;
 use crate::state::*;
 use crate::update_settings;
-use crate::volume_data::records::pins;
 
 /// Returns the time until which a running task may wait on its drained node for its replacement. Returns
 /// `None` if the node is not drained, or if the task must stop now.
@@ -24,7 +24,7 @@ pub fn waits_until(round: &Round, task: &Task) -> Option<Timestamp> {
     let is_movable = service.spec.update?.order() == UpdateOrder::StartFirst
         && service.cron.is_none()
         && !task.preassigned
-        && !pins::is_pinned(round.state, task);
+        && !data_rules::is_pinned(round.state, task);
     let until = round.delay_end(node.drained_at?, update_settings::deadline(service));
     (is_movable && is_healthy(task) && until > round.now).then_some(until)
 }

@@ -11,13 +11,13 @@ use skep_model::*;
 
 use super::round::{Round, Services, Slots};
 use super::update;
+use crate::data_rules;
 use crate::placement_labels;
 use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
 use crate::task_failures::FailureTracker;
-use crate::volume_data::directory_pins;
 
 /// Rebalancing of a service pauses for this long after a moved task has failed.
 const FAILURE_BACKOFF: Nanos = 600 * SECOND;
@@ -45,7 +45,9 @@ pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failure
             .copied()
             .filter(|t| should_run(t))
             .collect();
-        tasks.retain(|task| directory_pins::find(round.state, task).is_none() && !round.state.is_kept(task));
+        tasks.retain(|task| {
+            !data_rules::has_pinned_directory(round.state, task) && !round.state.is_kept(task)
+        });
         let Some(first) = tasks.first() else { continue };
         let filters = TaskFilters::new(round.state, first, &failures);
         let crowded = crowded_node(&filters, &nodes);

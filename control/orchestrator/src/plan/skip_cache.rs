@@ -7,9 +7,9 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::round::{MAX_STEPS_PER_ROUND, Plan};
+use crate::data_rules;
 use crate::scheduler::node_loads::Loads;
 use crate::state::{By, ClusterState};
-use crate::volume_data::records::lookup;
 
 /// Remembers which services the planner may skip. Holds the last state that was planned completely, and the
 /// services that needed work in that state.
@@ -136,7 +136,7 @@ impl SkipCache {
             .volumes
             .changed(&state.volumes)
             .flat_map(|record| &record.users);
-        services.extend(users.filter_map(|user| Some(&lookup::slot_of(state, user)?.0.id)));
+        services.extend(users.filter_map(|user| Some(&data_rules::slot_of(state, user)?.0.id)));
         // Services with `skep.rebalance` are never skipped, because they depend on the resources that other
         // services leave free.
         services.extend(state.services.marked(By::Rebalanced).map(|service| &service.id));

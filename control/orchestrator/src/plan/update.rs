@@ -40,10 +40,9 @@ use super::engine_outage;
 use super::restart::{self, ReplaceReason};
 use super::round::{Round, Slots, tasks_at};
 use super::slot::{self, SlotState};
+use crate::data_rules;
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
-use crate::volume_data::backup_labels::is_cluster;
-use crate::volume_data::records::pins;
 use crate::{lifecycle, update_settings};
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no
@@ -141,10 +140,10 @@ impl<'a> Update<'a> {
         let is_served = |key| tasks_at(slots, key).iter().any(|t| slot::serves(round, t));
         update.outdated.sort_by_cached_key(|t| {
             let key = slot_key_of(t);
-            (is_served(key), pins::slot_rank(round.state, t) > 0, key)
+            (is_served(key), data_rules::has_pinned_slot(round.state, t), key)
         });
         update.postpone_ruled_out_slots(round.state);
-        if !is_cluster(&service.spec) {
+        if !data_rules::is_cluster(&service.spec) {
             update.skip_unplaced_slots(round, slots, states);
         } else if update.outdated.first().is_some_and(|t| is_served(slot_key_of(t))) {
             update.await_pending_members(states);

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
+use crate::data_rules;
 use crate::plan::round::{MAX_STEPS_PER_ROUND, Round, Slots, tasks_at};
 use crate::plan::slot::{self, SlotState, remove, replace, slot_state};
 use crate::plan::update::Update;
 use crate::state::*;
-use crate::volume_data::records::pins;
 
 pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
     let mut states: BTreeMap<SlotKey<'a>, SlotState<'a>> = slots
@@ -71,7 +71,7 @@ fn fill<'a>(
     missing: u64,
     update: &Update,
 ) {
-    let owners = pins::owner_slots(round.state, service);
+    let owners = data_rules::owner_slots(round.state, service);
     let others = (1..).filter(|number| !owners.contains(number));
     let keys = owners.iter().copied().chain(others).map(SlotKey::Slot);
     let vacant = keys.filter(|key| states.get(key).is_none_or(|state| state.task().is_none()));
@@ -100,7 +100,9 @@ fn slots_to_remove<'a>(
     let mut running: BTreeMap<&NodeId, Vec<SlotKey>> = BTreeMap::new();
     let mut pinned = BTreeSet::new();
     for (key, state) in states {
-        let rank = state.task().map_or(0, |task| pins::slot_rank(cluster, task));
+        let rank = state
+            .task()
+            .map_or(0, |task| data_rules::slot_rank(cluster, task));
         match state {
             _ if rank > 0 => drop(pinned.insert((rank, Reverse(*key)))),
             SlotState::Unchanged(task) if !is_numbered && task.status.state == TaskState::Running => {

@@ -2,6 +2,7 @@
 
 use skep_model::*;
 
+use crate::data_rules;
 use crate::plan::restart;
 use crate::plan::round::{Round, Slots};
 use crate::plan::slot::{new_task, serves};
@@ -9,7 +10,6 @@ use crate::scheduler::filter::TaskFilters;
 use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
 use crate::task_failures::FailureTracker;
-use crate::volume_data::records::{pins, service_groups};
 
 /// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is
 /// serving, or if the new task would wait forever for the old task's resources.
@@ -44,7 +44,7 @@ fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
         ports: service.ports.clone(),
         ..old.clone()
     };
-    if old.preassigned || !pins::is_pinned(state, &new) && service_groups::of_task(state, old).is_none() {
+    if old.preassigned || !data_rules::is_pinned(state, &new) && !data_rules::shares_data(state, old) {
         return true;
     }
     let tracker = FailureTracker::default();
