@@ -1,6 +1,7 @@
 //! Tests whole nodes in a simulated network. Covers leases under faults, the detection of dead nodes, and key
 //! rotation.
 
+mod calm;
 mod chaos;
 mod failure_detection;
 mod keys;

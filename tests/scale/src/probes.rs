@@ -164,6 +164,8 @@ impl Probes {
                 hold_us: u32::try_from(hold.as_micros()).unwrap_or(u32::MAX),
                 is_urgent,
                 is_query,
+                is_calm: false,
+                is_alarm: false,
             },
             parts: vec![Part::Suspected(Vec::new())],
         };

@@ -4,7 +4,7 @@ use skep_model::*;
 
 use crate::labels;
 use crate::state::ClusterState;
-pub use crate::volume_data::clusters::is_cluster;
+use crate::volume_data::clusters::is_cluster;
 use crate::volume_data::clusters::replicates_itself;
 use crate::volume_data::local_volumes;
 

@@ -1,6 +1,7 @@
 //! The failure detector, which decides which nodes are dead. It sets how often nodes are probed.
 //! `detector/timeout.rs` decides how long a node may be silent, and `detector/votes.rs` holds the vote.
-//! `detector/queries.rs` keeps in contact with the peers that this node does not probe.
+//! `detector/queries.rs` keeps in contact with the peers that this node does not probe, and
+//! `detector/calm.rs` saves probes while all nodes respond.
 //! All times are durations since an arbitrary fixed moment.
 //!
 //! A peer is *seen* each time it acknowledges a new, recent datagram from this node. An acknowledgement needs
@@ -12,6 +13,7 @@
 //! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too. A
 //! peer that does not respond to this node, but is not marked, is *unreachable*.
 
+pub mod calm;
 pub mod observers;
 mod peer;
 mod queries;
@@ -69,6 +71,10 @@ pub struct FailureDetector {
     unanswered: BTreeMap<u32, Duration>,
     /// Each node begins its turns at its own index, so that they do not all query the same peer at once.
     last_in_turn: u32,
+    /// The time from which this node offers to relax.
+    calm_at: Duration,
+    is_alarmed: bool,
+    has_new_alarm: bool,
 }
 
 impl FailureDetector {
@@ -94,6 +100,9 @@ impl FailureDetector {
             accused: BTreeMap::new(),
             unanswered: BTreeMap::new(),
             last_in_turn: self_index,
+            calm_at: now + calm::UNREST,
+            is_alarmed: false,
+            has_new_alarm: false,
         }
     }
 
@@ -149,6 +158,7 @@ impl FailureDetector {
 
     /// Creates the envelope of the next datagram to a peer. Returns `None` for an unknown peer.
     pub fn envelope(&mut self, receiver: u32, now: Duration) -> Option<Envelope> {
+        let is_calm = self.offers_calm(receiver, now);
         let peer = self.peers.get_mut(&receiver)?;
         peer.sent = now;
         self.sequence += 1;
@@ -173,6 +183,8 @@ impl FailureDetector {
             hold_us: u32::try_from(hold.as_micros()).unwrap_or(u32::MAX),
             is_urgent: false,
             is_query: false,
+            is_calm,
+            is_alarm: self.is_alarmed,
         })
     }
 
@@ -226,7 +238,8 @@ impl FailureDetector {
         // Only a new acknowledgement of a recent datagram proves that the peer still receives this node's
         // datagrams.
         let is_recent = now.saturating_sub(sent_at) <= MAX_LIVENESS_AGE;
-        if envelope.ack_sequence > peer.acknowledged && is_recent {
+        let is_seen = envelope.ack_sequence > peer.acknowledged && is_recent;
+        if is_seen {
             peer.acknowledged = envelope.ack_sequence;
             self.dirty |= peer.suspected;
             peer.handle_ack(arrived);
@@ -239,6 +252,7 @@ impl FailureDetector {
             }
             self.last_contact = now;
         }
+        self.follow_flags(envelope, is_seen, now);
         true
     }
 
@@ -267,6 +281,9 @@ impl FailureDetector {
 
     /// Records a peer's suspects. The datagram must be fresh.
     pub fn report(&mut self, sender: u32, suspected: &[u32], now: Duration) {
+        if !suspected.is_empty() {
+            self.hear_alarm(sender, now);
+        }
         if let Some(peer) = self.peers.get_mut(&sender) {
             if suspected.is_empty() {
                 self.accusers.remove(&sender);
@@ -295,10 +312,12 @@ impl FailureDetector {
     /// suspect, which should be broadcast at once.
     pub fn poll(&mut self, now: Duration) -> bool {
         self.detect_starvation(now);
+        self.update_calm(now);
         let mut changed = false;
         for index in &self.monitored {
             if let Some(peer) = self.peers.get_mut(index)
                 && !peer.suspected
+                && !peer.is_relaxed
                 && now >= peer.last_seen + peer.timeout.limit()
             {
                 peer.suspected = true;
@@ -315,11 +334,12 @@ impl FailureDetector {
         changed
     }
 
-    /// When the next peer times out.
+    /// When the next peer times out, or needs an urgent datagram.
     pub fn next_change(&self) -> Option<Duration> {
         let monitored = self.monitored.iter().filter_map(|index| self.peers.get(index));
-        let waiting = monitored.filter(|peer| !peer.suspected);
-        waiting.map(|peer| peer.last_seen + peer.timeout.limit()).min()
+        let waiting = monitored.filter(|peer| !peer.suspected && !peer.is_relaxed);
+        let timeouts = waiting.map(|peer| peer.last_seen + peer.timeout.limit());
+        timeouts.chain(self.next_urgent()).min()
     }
 
     /// Whether a peer is suspected, marked as dead, or unknown.
@@ -331,8 +351,9 @@ impl FailureDetector {
 
     /// Whether a peer is suspected, or was not seen in the last two rounds.
     pub fn is_quiet(&self, index: u32, now: Duration) -> bool {
-        let is_overdue =
-            |peer: &PeerState| peer.monitored && now.saturating_sub(peer.last_seen) > INTERVAL * 5 / 2;
+        let is_overdue = |peer: &PeerState| {
+            peer.monitored && !peer.is_relaxed && now.saturating_sub(peer.last_seen) > INTERVAL * 5 / 2
+        };
         self.is_suspected(index) || self.peers.get(&index).is_some_and(is_overdue)
     }
 

@@ -21,6 +21,8 @@ const MAGIC: [u8; 4] = *b"SKP\x03";
 pub const FLAGS_OFFSET: usize = 48;
 pub const URGENT_FLAG: u8 = 1;
 const QUERY_FLAG: u8 = 2;
+const CALM_FLAG: u8 = 4;
+const ALARM_FLAG: u8 = 8;
 const HEAD_LEN: usize = FLAGS_OFFSET + 1;
 const TAG_LEN: usize = 32;
 /// The max length of a datagram. Every underlay carries this size without fragmentation.
@@ -49,6 +51,10 @@ pub struct Envelope {
     pub is_urgent: bool,
     /// Whether the sender asks for the receiver's suspects, ended tasks and addresses.
     pub is_query: bool,
+    /// Whether the sender offers to exchange fewer probes (`detector/calm.rs`).
+    pub is_calm: bool,
+    /// Whether a close peer of the sender is late.
+    pub is_alarm: bool,
 }
 
 /// One datagram.
@@ -73,7 +79,11 @@ impl Message {
         writer.u64(envelope.ack_sequence);
         writer.u32(envelope.hold_us);
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
-        writer.bytes(&[flag(envelope.is_urgent, URGENT_FLAG) | flag(envelope.is_query, QUERY_FLAG)]);
+        let flags = flag(envelope.is_urgent, URGENT_FLAG)
+            | flag(envelope.is_query, QUERY_FLAG)
+            | flag(envelope.is_calm, CALM_FLAG)
+            | flag(envelope.is_alarm, ALARM_FLAG);
+        writer.bytes(&[flags]);
         for part in &self.parts {
             let bytes = part.to_bytes();
             if writer.0.len() + bytes.len() + TAG_LEN <= MAX_LEN {
@@ -111,6 +121,8 @@ impl Message {
             hold_us: reader.u32()?,
             is_urgent: flags & URGENT_FLAG != 0,
             is_query: flags & QUERY_FLAG != 0,
+            is_calm: flags & CALM_FLAG != 0,
+            is_alarm: flags & ALARM_FLAG != 0,
         };
         let mut reader = Reader(body.get(HEAD_LEN..)?);
         let mut parts = Vec::new();

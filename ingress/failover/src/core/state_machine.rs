@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::detector::observers::nearest;
 use super::detector::{FailureDetector, INTERVAL};
 use super::ended_tasks::EndedTasks;
 use super::lease::{Context, Environment, Leases};
@@ -109,6 +110,10 @@ impl Node {
                 self.partners.extend(members);
             }
         }
+        let mut nodes = peers.clone();
+        nodes.insert(self.index);
+        self.detector
+            .set_close(&(&nearest(&nodes, self.index, 1) | &self.partners), now);
         self.next_round = now;
         self.next_broadcast = now;
         self.has_ended_tasks = !spec.withdrawn.is_empty();
@@ -184,6 +189,11 @@ impl Node {
         for (to, part) in self.leases.take_outbox() {
             self.outbox.entry(to).or_default().lease_parts.push(part);
         }
+        for (node, is_query) in self.detector.take_urgent(now) {
+            let outgoing = self.outbox.entry(node).or_default();
+            outgoing.is_urgent = true;
+            outgoing.is_query |= is_query;
+        }
         self.send_due(suspects_changed, now);
     }
 
@@ -227,7 +237,7 @@ impl Node {
             return;
         }
         self.next_round = now + INTERVAL;
-        for &node in self.detector.monitored() {
+        for node in self.detector.due(now) {
             self.outbox.entry(node).or_default().has_suspects = true;
         }
         // A stale node that boots must get these before its first claim, which follows after one lease.

@@ -145,6 +145,8 @@ pub struct Sim {
     /// The number of datagrams that have entered the network.
     pub sent: u64,
     pub cut: BTreeSet<(u32, u32)>,
+    /// The nodes that neither send nor read the flags of relaxed probes, like older builds.
+    pub old: BTreeSet<u32>,
     /// Whether a cut link loses ARP too. Otherwise it loses only datagrams, as a firewall would.
     pub cuts_arp: bool,
     pub loss_percent: u64,
@@ -177,6 +179,7 @@ impl Sim {
             in_flight: BTreeMap::new(),
             sent: 0,
             cut: BTreeSet::new(),
+            old: BTreeSet::new(),
             cuts_arp: false,
             loss_percent: 0,
             duplicate_percent: 0,
@@ -439,9 +442,12 @@ impl Sim {
             machine.handed_to = (1..=10)
                 .filter(|node| address.is_some_and(|address| address.has_handed_to(*node)))
                 .collect();
-            let seal = |message: Message| {
+            let seal = |mut message: Message| {
                 let from = message.envelope.sender;
                 let to = message.envelope.receiver;
+                if self.old.contains(&from) || self.old.contains(&to) {
+                    (message.envelope.is_calm, message.envelope.is_alarm) = (false, false);
+                }
                 Some((from, to, message.seal(keys.signing_key()?)))
             };
             sent.extend(machine.node.take_outbox(local).into_iter().filter_map(seal));

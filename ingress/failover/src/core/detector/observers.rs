@@ -13,19 +13,25 @@ const OBSERVERS_PER_SIDE: usize = 8;
 pub fn observers(nodes: &BTreeSet<u32>) -> BTreeMap<u32, BTreeSet<u32>> {
     let ring = ring(nodes);
     let all = ring.iter().enumerate();
-    all.map(|(at, node)| (*node, neighbours(&ring, at))).collect()
+    all.map(|(at, node)| (*node, neighbours(&ring, at, OBSERVERS_PER_SIDE)))
+        .collect()
 }
 
 /// Returns one node's entry of [`observers`]. It is empty if the node is not in `nodes`.
 pub fn observers_of(nodes: &BTreeSet<u32>, node: u32) -> BTreeSet<u32> {
-    let ring = ring(nodes);
-    let at = ring.iter().position(|other| *other == node);
-    at.map(|at| neighbours(&ring, at)).unwrap_or_default()
+    nearest(nodes, node, OBSERVERS_PER_SIDE)
 }
 
-fn neighbours(ring: &[u32], at: usize) -> BTreeSet<u32> {
+/// Returns a node's neighbours on the ring, up to this distance.
+pub fn nearest(nodes: &BTreeSet<u32>, node: u32, distance: usize) -> BTreeSet<u32> {
+    let ring = ring(nodes);
+    let at = ring.iter().position(|other| *other == node);
+    at.map(|at| neighbours(&ring, at, distance)).unwrap_or_default()
+}
+
+fn neighbours(ring: &[u32], at: usize, max_distance: usize) -> BTreeSet<u32> {
     let count = ring.len();
-    let distances = 1..=OBSERVERS_PER_SIDE.min(count - 1);
+    let distances = 1..=max_distance.min(count - 1);
     let positions = distances.flat_map(|distance| [at + distance, at + count - distance]);
     positions.map(|position| ring[position % count]).collect()
 }

@@ -11,6 +11,11 @@ pub struct PeerState {
     pub monitored: bool,
     pub monitored_since: Duration,
     pub observers: BTreeSet<u32>,
+    /// Close peers never relax. `calm.rs` explains both terms.
+    pub is_close: bool,
+    pub is_relaxed: bool,
+    /// The earliest time of the next query of a check.
+    pub next_check: Duration,
     /// The latest datagram from the peer. The next datagram to the peer acknowledges it.
     pub latest: Option<Latest>,
     /// The highest sequence number that the peer has acknowledged.
@@ -51,6 +56,9 @@ impl PeerState {
             monitored: true,
             monitored_since: now,
             observers: BTreeSet::new(),
+            is_close: true,
+            is_relaxed: false,
+            next_check: now,
             latest: None,
             acknowledged: 0,
             last_seen: now,

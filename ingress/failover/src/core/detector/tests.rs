@@ -85,7 +85,7 @@ proptest! {
             let hold_us = u32::MAX;
             let envelope = Envelope {
                 sender, receiver, boot, sequence, ack_boot, ack_sequence, hold_us,
-                is_urgent: false, is_query: false,
+                is_urgent: false, is_query: false, is_calm: false, is_alarm: false,
             };
             if detector.receive(&envelope, now, now) {
                 detector.report(sender, &suspected, now);

@@ -28,6 +28,8 @@ fn any_envelope() -> impl Strategy<Value = Envelope> {
         hold_us: short[2],
         is_urgent: flags & 1 != 0,
         is_query: flags & 2 != 0,
+        is_calm: flags & 4 != 0,
+        is_alarm: flags & 8 != 0,
     })
 }
 
@@ -142,6 +144,8 @@ const ENVELOPE: Envelope = Envelope {
     hold_us: 7,
     is_urgent: true,
     is_query: false,
+    is_calm: false,
+    is_alarm: false,
 };
 
 /// The head of [`ENVELOPE`].
