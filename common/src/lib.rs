@@ -3,7 +3,7 @@
 //! - Files: [`disk`] and [`checksummed_file`] write files that survive a power failure. [`FileError`] names
 //!   the file in an error. [`text_file`] reads the files that people save, and [`pem_text`] repairs joined certificates.
 //! - Listeners: [`accept()`] accepts connections, and [`limiter`] shares a listener fairly among its clients.
-//! - Async code: [`backoff`], [`blocking`] and [`watch_channel`].
+//! - Async code: [`backoff`], [`blocking`], [`timer_grid`] and [`watch_channel`].
 //! - Protocols: [`http`] sends requests over an open connection, and [`json_lines`] exchanges JSON messages.
 //!   [`request_line`] percent-encodes request targets. [`crypto_provider`] selects the crypto library.
 //! - Programs: [`hook`] runs a program that the user has configured. [`version`] has the version of this build.
@@ -30,6 +30,7 @@ pub mod request_line;
 pub mod socket_table;
 pub mod text_file;
 pub mod time_format;
+pub mod timer_grid;
 pub mod version;
 pub mod watch_channel;
 

@@ -8,6 +8,7 @@ use skep_acme::core::domain_sets::routing_table;
 use skep_acme::core::inventory::{Inventory, Order, ParseCache, read_inventory};
 use skep_acme::core::names::title;
 use skep_common::blocking::blocking;
+use skep_common::timer_grid;
 use skep_manager::Manager;
 use skep_model::api::advice::Advice;
 use skep_model::api::finding::{Finding, FindingId};
@@ -19,7 +20,6 @@ use skep_orchestrator::conditions::{
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 use skep_routing::table::Table;
-use tokio::time::sleep;
 
 use crate::alerts::core::status::alert_channel;
 use crate::data_sources::{HostContext, NodeContext};
@@ -81,7 +81,7 @@ pub async fn watch_disks(host_context: HostContext, report: impl Fn(Option<FullD
             None => disks(&host_context).await,
         };
         report(fullest_disk(&measured));
-        sleep(DISK_POLL_INTERVAL).await;
+        timer_grid::sleep(DISK_POLL_INTERVAL).await;
     }
 }
 

@@ -16,7 +16,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use sd_notify::NotifyState;
 use skep_api::{Membership, NodeDaemon};
-use skep_common::default_if_not_found;
+use skep_common::{default_if_not_found, timer_grid};
 use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
@@ -61,6 +61,7 @@ const REVERSE_TUNNEL_BACKLOG: usize = 16;
 /// # Errors
 /// The host is unsuitable (the error says how to fix it), or the state directory or a socket cannot be used.
 pub async fn run(options: Options) -> anyhow::Result<()> {
+    timer_grid::start();
     if let Err(error) = kept_sockets::inherit() {
         tracing::warn!(error = %chain(&error), "cannot take the previous agent's sockets from systemd");
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use skep_common::FileError;
 use skep_common::backoff::Backoff;
+use skep_common::timer_grid;
 use skep_docker::core::container::Phase;
 use skep_docker::engine::shared_pulls::Pulls;
 use skep_docker::engine::{Engine, EngineError};
@@ -235,8 +236,8 @@ impl Reconciler {
 
     /// Runs the main loop while the Engine responds. Returns the error that ended it.
     async fn run_connected(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
-        let mut engine_check_at = Instant::now() + ENGINE_CHECK_INTERVAL;
-        let mut exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
+        let mut engine_check_at = timer_grid::deadline(ENGINE_CHECK_INTERVAL);
+        let mut exit_check_at = timer_grid::deadline(EXIT_CHECK_INTERVAL);
         let mut nat_removal = NatRemoval::new(self.worker.engine.clone());
         let mut database_mounts = DatabaseMounts::default();
         loop {
@@ -276,13 +277,13 @@ impl Reconciler {
                 () = sleep_until(wake.unwrap_or(self.started)), if wake.is_some() => Ok(()),
                 () = sleep_until(exit_check_at) => {
                     self.supervisor.check(&mut self.observed);
-                    exit_check_at = Instant::now() + EXIT_CHECK_INTERVAL;
+                    exit_check_at = timer_grid::deadline(EXIT_CHECK_INTERVAL);
                     Ok(())
                 }
                 () = sleep_until(engine_check_at) => {
                     let checked = self.check_engine().await;
                     // The pause begins now, so that a slow Engine has time for its other work.
-                    engine_check_at = Instant::now() + ENGINE_CHECK_INTERVAL;
+                    engine_check_at = timer_grid::deadline(ENGINE_CHECK_INTERVAL);
                     checked
                 }
             };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::blocking::in_place;
+use skep_common::timer_grid;
 use skep_host::error_format::chain;
 use skep_manager::{
     Credentials, Manager, NodeMessage, NodeStatus, Removal, SessionConfig, SessionEvent, SessionHandle,
@@ -14,7 +15,7 @@ use skep_manager::{
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::{AssignmentChanges, AssignmentsKind, Managers, NodeDescription};
 use tokio::sync::watch;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
@@ -154,7 +155,7 @@ impl Session {
         description.mark_unchanged();
         statuses.mark_unchanged();
         applied.mark_unchanged();
-        let mut resend = interval(RESEND_INTERVAL);
+        let mut resend = timer_grid::interval(RESEND_INTERVAL);
         let mut span = Span::none();
         loop {
             let result = tokio::select! {

@@ -23,6 +23,7 @@ pub(crate) mod worker_client;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_host::error_format::chain;
 use skep_manager::{Manager, run_while_leader};
 use skep_model::desired_state::DesiredState;
@@ -70,7 +71,7 @@ pub async fn run(context: NodeContext) {
 
 async fn start_due(manager: Arc<Manager>) {
     loop {
-        sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
         let state = manager.state().borrow().clone();
         let changes = schedule::changes(&state, manager.now(), &mut || object_id(rand::random()));
         for change in changes {

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_host::error_format::chain;
 use skep_network::links::io::netlink::Links;
 
@@ -42,7 +43,7 @@ pub async fn watch(daemon: Arc<Daemon>) {
             tokio::select! {
                 Ok(()) = links.changed() => {}
                 Ok(()) = state.changed() => {}
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = timer_grid::sleep(POLL_INTERVAL) => {}
             }
         }
         tokio::time::sleep(DEBOUNCE_DELAY).await;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::blocking::in_place;
+use skep_common::timer_grid;
 use skep_docker::socket::live_restore_switch::Marker;
 use skep_host::io::dockerd::Process;
-use tokio::time::sleep;
 
 use super::{Daemon, State};
 use crate::core::survivors::{Facts, findings, is_undecided};
@@ -30,7 +30,7 @@ pub async fn run(daemon: Arc<Daemon>) {
                 }
             }
         }
-        sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
     }
 }
 

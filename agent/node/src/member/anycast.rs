@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_host::error_format::chain;
 use skep_model::desired_state::DesiredState;
 use skep_network::Network;
@@ -86,7 +87,7 @@ async fn reconcile(channels: &Channels) -> Result<(), LinkError> {
         }
         tokio::select! {
             Ok(()) = self_report.changed() => {}
-            () = sleep(interval) => {}
+            () = timer_grid::sleep(interval) => {}
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use skep_common::timer_grid;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::error_format::chain;
 use skep_manager::NodeClient;
@@ -38,7 +39,7 @@ pub async fn run(engine: Engine, client: Arc<NodeClient>, desired: watch::Receiv
             }
             tokio::select! {
                 () = changed.notified() => {}
-                () = sleep(SWEEP_INTERVAL) => {}
+                () = timer_grid::sleep(SWEEP_INTERVAL) => {}
             }
         }
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use skep_common::blocking::blocking;
+use skep_common::timer_grid;
 use skep_common::watch_channel::publish;
 use skep_docker::engine::{Engine, EngineError};
 use skep_doctor::core::engine::check;
@@ -90,7 +91,7 @@ async fn watch_engine(
                 None => return Ok(()),
             },
             Ok(()) = description_rx.changed() => return Ok(()),
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = timer_grid::sleep(POLL_INTERVAL) => {}
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_docker::engine::Engine;
 use skep_doctor::io::{closed_mesh, docker_rules};
 use skep_model::desired_state::DesiredState;
@@ -50,7 +51,7 @@ where
             // Other checks report an Engine that does not respond, and rules that cannot be read.
             Err(error) => tracing::debug!(error = format!("{error:#}"), "check the firewall's rules"),
         }
-        sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
     }
 }
 

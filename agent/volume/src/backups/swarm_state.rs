@@ -12,6 +12,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde::de::DeserializeOwned;
 use skep_common::blocking::blocking;
+use skep_common::timer_grid;
 use skep_host::error_format::chain;
 use skep_manager::Manager;
 use skep_model::{NodeId, RepositoryAssignment, SECOND, Timestamp, feature_level};
@@ -33,7 +34,7 @@ pub async fn upload_changes(manager: Arc<Manager>, node_id: NodeId) {
     // The index and the fingerprint of the newest state that the repository has.
     let mut saved = None;
     loop {
-        sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
         let state = manager.state().borrow().clone();
         let Some(repository) = &state.backup_repository else {
             continue;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::chain;
+use skep_common::timer_grid;
 use skep_model::*;
 use skep_orchestrator::clock_skew::{skew, skew_update};
 
@@ -16,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Records the nodes' clock skew in the swarm's state. Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        timer_grid::sleep(CHECK_INTERVAL).await;
         let clocks = dispatcher.clock_offsets();
         let mut offsets: Vec<Nanos> = clocks.values().copied().collect();
         offsets.sort_unstable();

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_common::chain;
+use skep_common::timer_grid;
 
 use super::member_removal::Members;
 use crate::raft::propose::Proposer;
@@ -106,7 +107,7 @@ impl Audit {
 /// the others'.
 pub async fn watch(audit: Arc<Audit>) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        timer_grid::sleep(CHECK_INTERVAL).await;
         let raft_id = audit.proposer.group().raft_id();
         let hashes = audit.proposer.group().hashes();
         if let Some(index) = audit.compare(raft_id, hashes) {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_common::chain;
+use skep_common::timer_grid;
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
 use tokio::time::Instant;
@@ -59,7 +60,7 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let mut late_nodes = LateNodes::default();
     let mut joining = BTreeMap::new();
     for tick in 0_usize.. {
-        tokio::time::sleep(TICK_INTERVAL).await;
+        timer_grid::sleep(TICK_INTERVAL).await;
         // The nodes' silence is measured only up to this moment. If this manager is paused during the check
         // below, that pause therefore counts against no node.
         stalls.tick(Instant::now());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::chain;
+use skep_common::timer_grid;
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
 
@@ -17,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Periodically repairs the Raft membership. Runs while this manager leads.
 pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        timer_grid::sleep(CHECK_INTERVAL).await;
         log_failure(members.finish_change().await);
         // Read the membership before the state, so that the state contains a node for every member.
         let listed = group.membership().nodes().map(|(id, _)| *id).collect();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::chain;
+use skep_common::timer_grid;
 use skep_model::*;
 use skep_orchestrator::network::connectivity;
 
@@ -16,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Records which nodes are cut off. Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        timer_grid::sleep(CHECK_INTERVAL).await;
         let state = log.state().borrow().clone();
         for (id, is_cut_off) in connectivity::cut_off_changes(&state, &dispatcher.unreachable_peers()) {
             let change = Change::ReportNode(ReportNode {

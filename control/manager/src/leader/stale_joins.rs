@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::chain;
+use skep_common::timer_grid;
 use skep_orchestrator::abandoned_joins::overdue;
 
 use super::member_removal::Members;
@@ -16,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Removes nodes that never completed their join. Runs while this manager leads.
 pub async fn remove(group: Arc<Group>, members: Arc<Members>) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        timer_grid::sleep(CHECK_INTERVAL).await;
         let state = group.state().borrow().clone();
         let listed: BTreeSet<u64> = group.membership().nodes().map(|(id, _)| *id).collect();
         for node_id in overdue(&state, &listed, group.clock().now()) {

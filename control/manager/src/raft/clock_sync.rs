@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_common::timer_grid;
 use skep_model::Timestamp;
 use tokio::time::Instant;
 
@@ -37,7 +38,7 @@ pub async fn run_clock_sync(group: Arc<Group>) {
             continue;
         }
         group.clock().update(clocks);
-        tokio::time::sleep(SYNC_INTERVAL).await;
+        timer_grid::sleep(SYNC_INTERVAL).await;
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_model::Role;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -52,7 +53,7 @@ pub async fn watch_disk(group: Arc<Group>) {
     let mut since = Instant::now();
     loop {
         group.wait_for_leadership().await;
-        sleep(DISK_CHECK_INTERVAL).await;
+        timer_grid::sleep(DISK_CHECK_INTERVAL).await;
         let current = group.history().log.first_unwritten();
         if current.is_none() || current != oldest {
             (oldest, since) = (current, Instant::now());

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_common::timer_grid;
 use skep_model::{NodeId, Subject};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::group::Group;
 use super::timing::QUERY_TIMEOUT;
@@ -27,7 +28,7 @@ const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
 /// Looks for the other managers whenever there has been no leader for a while. Never returns.
 pub async fn run(group: Arc<Group>) {
     loop {
-        sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
         let membership = group.membership();
         let members: Vec<Member> = membership.nodes().map(|(_, member)| member.clone()).collect();
         let is_listed = |id: &NodeId, at: &str| members.iter().any(|m| m.node_id == id && m.address == at);

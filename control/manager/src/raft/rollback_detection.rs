@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_common::chain;
+use skep_common::timer_grid;
 use skep_model::{CommitProof, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -74,7 +75,7 @@ async fn query_peer(group: &Group, raft_id: u64, member: &Member) -> Option<u64>
 /// Periodically persists this member's commit high-water mark.
 async fn persist_periodically(group: Arc<Group>) {
     loop {
-        sleep(PERSIST_INTERVAL).await;
+        timer_grid::sleep(PERSIST_INTERVAL).await;
         persist_high_water_mark(&group).await;
     }
 }

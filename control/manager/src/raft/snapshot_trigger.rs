@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::chain;
+use skep_common::timer_grid;
 
 use super::group::Group;
 use super::timing::DEFAULT_SNAPSHOT_INTERVAL;
@@ -33,7 +34,7 @@ fn is_due(applied: u64, snapshot: u64, interval: u64) -> bool {
 /// Triggers a snapshot whenever one is due. Runs until the Raft core stops.
 pub async fn run_snapshot_trigger(group: Arc<Group>) {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
         let metrics = group.raft().metrics().borrow_watched().clone();
         if metrics.running_state.is_err() {
             return;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest as sha};
 use skep_common::chain;
+use skep_common::timer_grid;
 use skep_orchestrator::snapshot::encode;
 
 use super::group::Group;
@@ -32,7 +33,7 @@ pub async fn hash_states(group: Arc<Group>) {
 /// Reports this member's hashes to the leader. Halts this member if its state differs from the others'.
 pub async fn report_hashes(group: Arc<Group>) {
     loop {
-        tokio::time::sleep(REPORT_INTERVAL).await;
+        timer_grid::sleep(REPORT_INTERVAL).await;
         let hashes = group.history().hashes.all();
         if group.is_leader() || hashes.is_empty() {
             continue;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use skep_common::backoff::Backoff;
+use skep_common::timer_grid;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::group::{Group, Leader};
@@ -142,7 +143,7 @@ async fn until_most_cannot_call(group: &Group) {
     let mut checks = 0;
     while checks < 2 {
         group.wait_for_leadership().await;
-        sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
         let mut members = responding(group);
         members.retain(|raft_id| group.peers().cannot_call_leader(*raft_id));
         let is_most = !members.is_empty() && is_quorum(group.membership().get_joint_config(), &members);
@@ -155,7 +156,7 @@ async fn until_most_cannot_call(group: &Group) {
 async fn until_replication_fails(group: &Group) {
     loop {
         group.wait_for_leadership().await;
-        sleep(POLL_INTERVAL).await;
+        timer_grid::sleep(POLL_INTERVAL).await;
         let Some(stalled) = pending_after(group) else {
             continue;
         };

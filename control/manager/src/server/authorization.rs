@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, Ready, ready};
 use parking_lot::Mutex;
+use skep_common::timer_grid;
 use skep_model::{CertClaims, ClusterId, NodeId, Roster, Subject};
 use skep_orchestrator::authorization::{Access, Denied, View};
 use tokio_util::sync::CancellationToken;
@@ -189,7 +190,9 @@ impl Authorizer {
             // Wait only for node changes. Task and service changes do not affect access, and happen
             // constantly in a busy swarm.
             let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
-            if let Ok(Err(_)) = tokio::time::timeout(MAX_CHECK_INTERVAL, changed).await {
+            if let Ok(Err(_)) =
+                tokio::time::timeout_at(timer_grid::deadline(MAX_CHECK_INTERVAL), changed).await
+            {
                 return;
             }
         }

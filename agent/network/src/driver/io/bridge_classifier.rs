@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_docker::engine::Engine;
 use skep_host::error_format::chain;
 use skep_model::GWBRIDGE;

@@ -15,11 +15,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_docker::engine::Engine;
 use skep_host::error_format::chain;
 use skep_host::io::dockerd;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::NetworkError;
 use crate::firewall::core::check_schedule::{CheckSchedule, Signs};
@@ -61,8 +61,7 @@ pub async fn run(
     mut ingress_address: watch::Receiver<Option<Ipv4Addr>>,
     mut gwbridge: watch::Receiver<Option<String>>,
 ) {
-    let mut tick = interval(CHECK_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = timer_grid::interval(CHECK_INTERVAL);
     let mut events = NftEvents::open().inspect_err(log_events_error).ok();
     let mut schedule = CheckSchedule::default();
     let mut policies = PolicyEvents::subscribe();

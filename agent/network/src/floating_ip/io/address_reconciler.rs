@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_ebpf_loader::Liveness;
 use skep_failover::LeaseStatus;
 use skep_host::error_format::chain;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::core::address_plan::{Change, plan_changes};
@@ -84,8 +85,7 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self, mut stopped: oneshot::Receiver<bool>) {
-        let mut renew = interval(RENEW_INTERVAL);
-        renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut renew = timer_grid::interval(RENEW_INTERVAL);
         // If a channel closes, its last value stays in force.
         let mut is_leases_open = true;
         let mut is_ingress_open = true;

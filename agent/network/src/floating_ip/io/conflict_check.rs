@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::blocking::blocking;
+use skep_common::timer_grid;
 use skep_common::watch_channel::publish;
 use skep_failover::LeaseStatus;
 use skep_host::error_format::chain;
@@ -57,7 +58,7 @@ where
 {
     let mut previous = Conflicts::new();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        timer_grid::sleep(CHECK_INTERVAL).await;
         let found = check().await.unwrap_or_else(|error| {
             tracing::warn!(error = %chain(&error), "cannot probe the floating IPs");
             Conflicts::new()

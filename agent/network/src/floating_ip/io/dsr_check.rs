@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_common::watch_channel::publish;
 use skep_ebpf_loader::{DatapathError, DsrProbes};
 use skep_failover::{DEFAULT_PORT, observers_of};
@@ -18,7 +19,7 @@ use skep_host::error_format::chain;
 use skep_model::{Assignments, Dsr};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep};
 
 use crate::DesiredNetworkState;
 use crate::floating_ip::core::dsr_check::{
@@ -74,8 +75,7 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
     let outgoing = open_raw_socket()?;
     let start = Instant::now();
     let mut detector = DsrDetector::default();
-    let mut tick = interval(SEND_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = timer_grid::interval(SEND_INTERVAL);
     loop {
         tick.tick().await;
         let now = start.elapsed();

@@ -8,11 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_ebpf_loader::{Datapath, FlowTables, FlowUsage};
 use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval};
 
 use crate::NetworkError;
 use crate::core::problems::Problem;
@@ -58,8 +59,7 @@ struct GcTimer {
 
 impl GcTimer {
     fn new() -> GcTimer {
-        let mut tick = interval(PRESSURE_CHECK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = timer_grid::interval(PRESSURE_CHECK_INTERVAL);
         let due = Instant::now();
         GcTimer { tick, due }
     }

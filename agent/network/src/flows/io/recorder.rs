@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use skep_common::blocking::blocking;
 use skep_common::checksummed_file::{self, Content};
+use skep_common::timer_grid;
 use skep_common::{FileContext, disk};
 use skep_ebpf_loader::{DatapathError, FlowSample, HISTORY_SHARED_ENTRIES, TrafficKinds};
 use skep_host::error_format::chain;
 use skep_model::{Assignments, Flow, FlowHistory, Nanos, Timestamp};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::core::endpoint::Endpoints;
 use crate::flows::core::history::History;
@@ -140,8 +141,7 @@ impl Recorder {
     async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let path = self.setup.state_dir.join(FILE);
         self.history = blocking(move || load(&path)).await;
-        let mut tick = interval(PERIOD);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = timer_grid::interval(PERIOD);
         loop {
             tokio::select! {
                 _ = tick.tick() => self.next_period().await,

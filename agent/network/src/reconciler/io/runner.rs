@@ -4,9 +4,10 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_common::watch_channel::publish;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use crate::core::problems::{Problem, Problems};
 use crate::driver::io::state::ApplyRequest;
@@ -84,8 +85,7 @@ impl Runner {
 
     /// Runs passes until [`Steps::wait`] ends the loop.
     pub async fn run(mut self, steps: &mut impl Steps) {
-        let mut tick = interval(RESYNC_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = timer_grid::interval(RESYNC_INTERVAL);
         let mut link_due = None;
         let mut link_pause = LINK_DEBOUNCE;
         let mut waiting = Vec::new();

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use skep_common::timer_grid;
 use skep_model::{NodeId, NodeState};
 use skep_orchestrator::state::ClusterState;
 use tokio::time::Instant;
@@ -62,7 +63,7 @@ impl StallTracker {
     /// Ticks every [`TICK_INTERVAL`]. Never returns.
     pub async fn run(&mut self) {
         loop {
-            tokio::time::sleep(TICK_INTERVAL).await;
+            timer_grid::sleep(TICK_INTERVAL).await;
             self.tick(Instant::now());
         }
     }
