@@ -16,13 +16,22 @@ use crate::chain;
 /// # Errors
 /// Fails if the program cannot be started, or its output cannot be read.
 pub async fn run(path: &Path, arguments: &[&str]) -> io::Result<Output> {
-    let child = Command::new(path)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn()?;
+    let mut command = Command::new(path);
+    output(
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stderr(Stdio::piped()),
+    )
+    .await
+}
+
+/// Like [`run`], for a prepared command. The program cannot read the terminal.
+///
+/// # Errors
+/// The same as for [`run`].
+pub async fn output(command: &mut Command) -> io::Result<Output> {
+    let child = command.stdout(Stdio::piped()).process_group(0).spawn()?;
     let mut group = ProcessGroup(child.id());
     let output = child.wait_with_output().await?;
     group.disarm();

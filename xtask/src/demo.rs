@@ -18,7 +18,7 @@ use clap::ValueEnum;
 use skep_tests::{Cluster, cluster, programs};
 
 use crate::setup::{self, Purpose};
-use crate::{build_agent, build_ebpf, host, root, step};
+use crate::{build_agent, build_ebpf, host, root, step, stored_ebpf};
 use runner::DemoRunner;
 
 const LABEL: &str = "demo";
@@ -67,8 +67,11 @@ pub fn run(options: &Options) -> Result<()> {
     host::check(host::NODES, should_prebuild)?;
     // The tour starts none of the other programs. In a cluster that is kept, the user may try anything.
     let is_agent_only = what.is_none() && !keep;
+    // The stored eBPF programs save a newcomer their toolchain.
+    let uses_stored = is_agent_only && stored_ebpf::is_current()?;
     match what {
         None if options.agent.is_some() => {}
+        _ if uses_stored => setup::run_only(&[Purpose::Agent, Purpose::Nodes], false)?,
         _ if is_agent_only => setup::run_only(Purpose::AGENT_ONLY, false)?,
         Some(Scenario::Gateway) => setup::run(Purpose::DEMO_GATEWAY, false)?,
         _ => setup::run(Purpose::DEMO, false)?,
@@ -76,7 +79,9 @@ pub fn run(options: &Options) -> Result<()> {
     let binary = match &options.agent {
         Some(agent) => std::path::absolute(agent)?,
         None => {
-            build_ebpf::run()?;
+            if !uses_stored {
+                build_ebpf::run()?;
+            }
             match is_agent_only {
                 true => build_agent::without_companions(options.release)?,
                 false => build_agent::for_nodes(options.release)?,

@@ -19,10 +19,13 @@ pub fn store() -> Result<()> {
     fs::write(root.join(stored_object::HASH), hash + "\n").context("store the hash")
 }
 
+pub fn is_current() -> Result<bool> {
+    stored_object::is_current(workspace()).context("compare the stored eBPF programs with their sources")
+}
+
 pub fn check() -> Result<()> {
     ensure!(
-        stored_object::is_current(workspace())
-            .context("compare the stored eBPF programs with their sources")?,
+        is_current()?,
         "{} does not match its sources: run `cargo xtask build-ebpf --store`",
         stored_object::OBJECT
     );

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skep_common::{default_if_not_found, text_file};
+use skep_common::{default_if_not_found, hook, text_file};
 use skep_host::say_error;
 use skep_model::image_name;
 use tokio::process::Command;
@@ -24,6 +24,7 @@ pub struct Logins {
     file: Config,
     /// `DOCKER_AUTH_CONFIG`, which has the same form and takes precedence.
     variable: Config,
+    is_unattended: bool,
 }
 
 /// The aliases are there because Go ignores the case of keys.
@@ -73,7 +74,16 @@ impl Logins {
                 say_error!("warning: DOCKER_AUTH_CONFIG is ignored, because it is invalid: {error}");
                 Config::default()
             }),
+            is_unattended: false,
         })
+    }
+
+    /// Keeps credential helpers off the terminal. A cancelled lookup then kills the helper's children too.
+    pub fn unattended(self) -> Self {
+        Self {
+            is_unattended: true,
+            ..self
+        }
     }
 
     /// Returns the header `X-Registry-Auth` for the image, or `None` if there is no login for its registry.
@@ -104,7 +114,7 @@ impl Logins {
         } = &self.file;
         let helper = cred_helpers[server].as_str().or(creds_store.as_deref());
         if let Some(helper) = helper.filter(|helper| !helper.is_empty()) {
-            return run_helper(helper, server).await;
+            return run_helper(helper, server, self.is_unattended).await;
         }
         let mut entries = auths.as_object().into_iter().flatten();
         let by_host = entries
@@ -158,7 +168,7 @@ fn stored(entry: &Value) -> anyhow::Result<Option<Login>> {
 }
 
 /// Dropping the future kills the helper.
-async fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>> {
+async fn run_helper(helper: &str, server: &str, is_unattended: bool) -> anyhow::Result<Option<Login>> {
     let program = format!("docker-credential-{helper}");
     // The input is written first, because a helper may exit without reading it.
     let (reader, mut writer) = std::io::pipe()?;
@@ -166,9 +176,21 @@ async fn run_helper(helper: &str, server: &str) -> anyhow::Result<Option<Login>>
     drop(writer);
     let mut command = Command::new(&program);
     command.arg("get").stdin(reader).stderr(Stdio::inherit());
-    let helper = command.stdout(Stdio::piped()).kill_on_drop(true).spawn();
-    let helper = helper.with_context(|| format!("run {program}"))?;
-    let output = helper.wait_with_output().await?;
+    let output = match is_unattended {
+        true => hook::output(&mut command).await,
+        false => {
+            async {
+                command
+                    .stdout(Stdio::piped())
+                    .kill_on_drop(true)
+                    .spawn()?
+                    .wait_with_output()
+                    .await
+            }
+            .await
+        }
+    };
+    let output = output.with_context(|| format!("run {program}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     // In the credential helper protocol, only this text distinguishes a missing login from a failure.
     if text.starts_with("credentials not found") {
@@ -198,11 +220,15 @@ mod tests {
 
     /// Returns the login for the image as `USER PASSWORD`.
     fn find(file: Config, variable: Config, image: &str) -> Option<String> {
-        let header = Logins { file, variable }
-            .header(image)
-            .now_or_never()
-            .unwrap()
-            .unwrap()?;
+        let header = Logins {
+            file,
+            variable,
+            is_unattended: false,
+        }
+        .header(image)
+        .now_or_never()
+        .unwrap()
+        .unwrap()?;
         let login: Value = serde_json::from_slice(&URL_SAFE.decode(header).unwrap()).unwrap();
         Some(format!(
             "{} {}",

@@ -23,6 +23,8 @@ pub const KEY_SECRET: &str = "skep-backup-key";
 pub const MAGIC: &[u8] = b"skep backup ";
 /// The name of a backup in a directory, with the time in UTC. The names sort by age.
 pub const FILE_NAME_FORMAT: &str = "skep-%Y%m%d-%H%M%S.backup";
+/// The directory of a repository that has the backups of all keys.
+pub const DIRECTORY: &str = "swarm";
 const HEADER: &[u8] = b"skep backup 2\n";
 const KEY_PREFIX: &str = "SKEPKEY-1-";
 
@@ -89,7 +91,7 @@ impl BackupKey {
     pub fn directory(&self) -> String {
         let hash = digest(&SHA256, format!("directory {}", self.text()).as_bytes());
         let name = u64::from_be_bytes(std::array::from_fn(|index| hash.as_ref()[index]));
-        format!("swarm/{name:016x}")
+        format!("{DIRECTORY}/{name:016x}")
     }
 
     fn cipher(&self) -> Cipher {

@@ -79,12 +79,19 @@ async fn from_repository(location: &str, options: Options) -> anyhow::Result<()>
     let key = read_key(options.key_file.as_deref())?;
     say_error!("reading {}", config.location);
     let skip = |reason: &str| say_error!("warning: skipping {reason}");
-    let (backup, file) = swarm_state::download(&config.clone().with_key(String::new()), &key, skip).await?;
+    let storage = config.clone().with_key(String::new());
+    let (backup, file) = swarm_state::download(&storage, &key, skip).await?;
     say!(
-        "The swarm's newest backup is {} old: {}.",
+        "The newest backup with this key is {} old: {}.",
         since(backup.created_at),
         summary(&backup)
     );
+    if let Some(at) = swarm_state::newer_with_other_key(&storage, &key).await? {
+        say!(
+            "Warning: a newer backup, which is {} old, has another key. If you have changed this swarm's key, restore with the new one.",
+            since(at)
+        );
+    }
     let mut losses = losses::find_backups(&backup.state, config).await?;
     say!("{}", losses::describe(&backup, &losses));
     if options.check {

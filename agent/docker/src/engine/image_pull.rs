@@ -139,7 +139,7 @@ impl Engine {
         if !self.uses_own_login || !result.as_ref().is_err_and(is_login_refused) {
             return result;
         }
-        let own = async { in_place(Logins::read)?.header(image).await };
+        let own = async { in_place(Logins::read)?.unattended().header(image).await };
         let own = tokio::time::timeout(limit.min(HELPER_TIMEOUT), own).await;
         match own.context("the credential helper does not respond").flatten() {
             Ok(Some(own)) => call(Some(own)).await,

@@ -16,7 +16,7 @@ use skep_common::timer_grid;
 use skep_host::error_format::chain;
 use skep_manager::Manager;
 use skep_model::{NodeId, RepositoryAssignment, SECOND, Timestamp, feature_level};
-use skep_orchestrator::backup_file::{Backup, BackupError, BackupKey, FILE_NAME_FORMAT};
+use skep_orchestrator::backup_file::{Backup, BackupError, BackupKey, DIRECTORY, FILE_NAME_FORMAT};
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::swarm_backup::{INTERVAL, Status, fingerprint, outdated};
 use skep_storage::backups::Work;
@@ -117,6 +117,20 @@ pub async fn download(
         "{} has no backup of a swarm with this key. Check both. A swarm saves itself there only after 'skep backup --confirm-key'",
         repository.location
     )
+}
+
+/// Returns the time of the newest backup that has another key, if that is newer than all with this key. It may
+/// belong to another swarm.
+///
+/// # Errors
+/// The repository cannot be read.
+pub async fn newer_with_other_key(
+    repository: &RepositoryAssignment,
+    key: &BackupKey,
+) -> anyhow::Result<Option<Timestamp>> {
+    let own = list(repository, &key.directory()).await?.pop_last();
+    let newest = list(repository, DIRECTORY).await?.pop_last();
+    Ok(newest.filter(|_| newest > own))
 }
 
 /// Returns the backups of volumes, oldest first.
