@@ -8,12 +8,13 @@ use anyhow::{Context, ensure};
 use skep_client::docker_api::Service;
 use skep_docker::logins::Logins;
 use skep_host::{say, say_error};
+use skep_model::image_digest::{self, Distribution};
 use skep_model::{STACK_LABEL, SecretOrConfigKind, ServiceSpec, UpdateOrder};
 use skep_orchestrator::{labels, local_image};
 
 use crate::core::deployment::Deployment;
 use crate::core::desired_stack::{Report, Stack, StackService};
-use crate::core::image::{self, Distribution, Failures, ResolveImage};
+use crate::core::image::{self, Failures, ResolveImage};
 use crate::core::plan::{Step, obsolete_services, orphan_conflicts};
 use crate::core::swarm_state::Swarm;
 use crate::core::translate::translate;
@@ -347,7 +348,7 @@ async fn resolve_image(
         resolved.insert(name.clone(), response.ok());
     }
     match resolved.get(&name) {
-        Some(Some(distribution)) if is_resolved => image::pin(spec, distribution),
+        Some(Some(distribution)) if is_resolved => image_digest::pin(spec, distribution),
         _ => *spec = kept,
     }
 }

@@ -168,8 +168,8 @@ export class Comb {
 
   /** The colour of a small cell. */
   colourOf(cell) {
-    const [rim, , pale] = this.coloursOf(cell);
-    return cell.to.appearance === "done" ? pale : rim;
+    const [rim, full] = this.coloursOf(cell);
+    return cell.to.appearance === "done" ? full : rim;
   }
 
   paint(cell) {

@@ -56,7 +56,9 @@ const Band = memo(
     html`<i class="band ${appearance} ${isHighlighted ? "lit" : ""} ${isNarrow ? "narrow" : ""}" style=${columnStyle(x, width - (isNarrow ? 1 : 8))}></i>`,
 );
 
-const appearanceOf = (node) => (node.state !== "ready" ? "down" : node.availability !== "active" ? "idle" : "");
+export const isDown = (node) => node.state !== "ready" && node.state !== "unknown";
+
+const appearanceOf = (node) => (isDown(node) ? "down" : node.state === "unknown" || node.availability !== "active" ? "idle" : "");
 
 /** Describes a node's state, or else its role and availability. */
 export function describeNode(node) {

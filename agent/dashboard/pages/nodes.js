@@ -4,7 +4,7 @@ import { html, useState } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";
 import { FULL_PERCENT, usageOf } from "./core/load.js";
 import { nodeLink, useLive } from "./parts.js";
-import { describeNode } from "./heads.js";
+import { describeNode, isDown } from "./heads.js";
 
 const COLUMNS = { name: "Node", cpu: "CPU", memory: "Memory", disk: "Fullest disk", tasks: "Tasks" };
 
@@ -28,13 +28,13 @@ function rowsOf(model, load) {
   for (const { task, appearance } of model.cells) {
     if (appearance === "runs" || appearance === "starts") counts.set(task.node, (counts.get(task.node) || 0) + 1);
   }
-  return model.nodes.map((node) => ({ node, tasks: counts.get(node.id) || 0, ...usageOf(node, load.nodes[node.id]) }));
+  return model.nodes.map((node) => ({ node, tasks: node.state === "unknown" ? undefined : counts.get(node.id) || 0, ...usageOf(node, load.nodes[node.id]) }));
 }
 
-const Row = ({ row: { node, cpu, memory, disk, tasks } }) => html`<tr class=${node.state === "ready" ? "" : "down"}>
+const Row = ({ row: { node, cpu, memory, disk, tasks } }) => html`<tr class=${isDown(node) ? "down" : ""}>
   <th scope="row"><a href=${nodeLink(node.name)}>${node.name}</a><small>${describeNode(node)}</small></th>
   <${Share} share=${cpu} /><${Share} share=${memory} max=${FULL_PERCENT} /><${Share} share=${disk} max=${FULL_PERCENT} />
-  <td class="tasks">${tasks}</td></tr>`;
+  <td class="tasks">${tasks ?? "unknown"}</td></tr>`;
 
 const Share = ({ share, max }) =>
   share === undefined

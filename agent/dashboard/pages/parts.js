@@ -60,11 +60,14 @@ export function Advice({ advice }) {
     ${last && html`<span class="advice">Last resort: ${last.when}. Gives up ${last.gives_up}.</span><${Command} text=${last.command} />`}`;
 }
 
+const KINDS = new Set(["job", "cron", "service", "task", "node", "volume", "router", "network", "certificate"]);
+
 /** Turns the names of services, tasks and nodes in a text into links. */
 function Linked({ text }) {
   const { byId, byName, nodes, cells } = live.model;
   return text.split(/([\w-][\w.-]*[\w-])/).map((word, at) => {
-    if (at % 2 === 0) return word;
+    // A finding begins with the kind of its object, such as "job", which may be a service's name too.
+    if (at % 2 === 0 || (at === 1 && KINDS.has(word))) return word;
     const cell = /\.\d+$/.test(word) && cells.find((cell) => cell.name === word);
     if (cell) return html`<a href=${taskLink(byId.get(cell.task.service).name, word)}>${word}</a>`;
     if (byName.has(word)) return html`<a href=${serviceLink(word)}>${word}</a>`;

@@ -41,7 +41,7 @@ function Running({ service }) {
   useLive("load");
   const samples = live.history.get(service.id);
   const now = samples?.at(-1);
-  const kinds = { cron: "runs on a schedule", global: "one on each node", "replicated job": "a job", "global job": "a job on each node" };
+  const kinds = { cron: "runs on a schedule", global: service.desired === 0 ? "no node can run it" : "one on each node", "replicated job": "a job", "global job": "a job on each node" };
   const isShort = service.running < expectedTasks(service) && isLongRunning(service);
   const appearance = isShort ? (service.update?.state === "updating" ? "moving" : "short") : "";
   let [count, text] = [service.running, ` of ${expectedTasks(service)} running`];

@@ -1,7 +1,7 @@
 //! The API's connections. `io/engine.rs` connects to the node's Docker Engine and sets the timeouts.
 //! `io/download.rs` receives its long responses.
 //! `io/backlog.rs`, `io/encoded_targets.rs` and `io/lingering_close.rs` handle connections from clients.
-//! `io/image_store.rs` moves local images into and out of the Engine.
+//! `io/image_store.rs` moves local images into and out of the Engine, and `io/registry.rs` looks up the others.
 
 pub(crate) mod backlog;
 pub(crate) mod download;
@@ -10,3 +10,4 @@ pub(crate) mod engine;
 pub(crate) mod image_archive;
 pub(crate) mod image_store;
 pub(crate) mod lingering_close;
+pub(crate) mod registry;

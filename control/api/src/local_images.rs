@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_LENGTH, HOST};
-use hyper::{Request, Response, StatusCode};
+use hyper::header::CONTENT_LENGTH;
+use hyper::{Response, StatusCode};
 use skep_manager::Manager;
 use skep_model::api::images::ImageStatus;
 use skep_model::{LocalImage, NodeId, Service, ServiceSpec};
@@ -30,10 +30,9 @@ use crate::core::query::Query;
 use crate::daemon::{ApiError, page_not_found};
 use crate::io::engine::read;
 use crate::io::image_store::{ImageStore, adopt_on_node};
+use crate::io::registry;
 use crate::proxy::{ApiRequest, proxy_with_body};
-use crate::response::{
-    ApiResult, bad_request, empty, empty_body, full_body, ok, unavailable, with_content_type,
-};
+use crate::response::{ApiResult, bad_request, empty, full_body, ok, unavailable, with_content_type};
 pub use remove::remove;
 
 /// How long the Engine may take to inspect an image while it responds to pings. It is slow after a build.
@@ -43,8 +42,6 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a request waits for an inspection that can only add a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a registry may take to say whether it has an image.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_COPIES: usize = 4;
 /// The max number of nodes to try when storing a second copy of an image.
 const MAX_STANDBY_ATTEMPTS: usize = 3;
@@ -168,14 +165,7 @@ async fn while_responding<T, Ping: Future<Output = bool>>(
 /// Whether a registry has the spec's image. Returns `None` if the registry is unreachable, fails or limits
 /// the rate of requests.
 async fn is_in_registry(api: &Api, spec: &ServiceSpec) -> Option<bool> {
-    let container = &spec.task.container;
-    let mut request = Request::get(format!("/distribution/{}/json", container.image)).header(HOST, "docker");
-    if let Some(auth) = &container.registry_auth {
-        request = request.header("X-Registry-Auth", auth);
-    }
-    let request = request.body(empty_body()).ok()?;
-    let response = timeout(REGISTRY_TIMEOUT, api.engine.send(request)).await;
-    match response.ok()?.ok()?.status() {
+    match registry::look_up(&api.engine, spec).await?.status() {
         // "Access denied" counts as "not found", because Docker Hub responds that way if a repository does
         // not exist.
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Some(false),

@@ -9,6 +9,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
 use skep_manager::Manager;
 use skep_model::id::object_id;
+use skep_model::image_name::is_pinned;
 use skep_model::{
     Change, Code, CreateService, NetworkId, RemoveService, ServiceSpec, UpdateService, kept_labels,
 };
@@ -27,6 +28,7 @@ use crate::core::version::ApiVersion;
 use crate::core::{image_name, name_generator, name_lookup, unsupported, versioned_options};
 use crate::daemon::ApiError;
 use crate::events::now;
+use crate::io::registry;
 use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_response, json_array,
     lookup, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
@@ -165,6 +167,13 @@ pub async fn update(
         (true, true) => Origin::Update,
         (true, false) => Origin::Edit,
     };
+    // The dashboard cannot ask the registry itself, because it never sees the service's login.
+    let loses_digest =
+        is_pinned(&service.spec.task.container.image) && !is_pinned(&spec.task.container.image);
+    let digest_warning = match query.flag("skepKeepPinned") && loses_digest {
+        true => registry::pin(&api.engine, &mut spec).await,
+        false => None,
+    };
     let image_warning = match rollback {
         true => None,
         false => local_images::resolve(api, &manager, &mut spec, origin, Some(&service)).await?,
@@ -182,7 +191,7 @@ pub async fn update(
     ));
     warnings.extend(unmatched_peers::warning(&state, restored.unwrap_or(&spec)));
     warnings.extend(interface_names::warnings(&state, restored.unwrap_or(&spec)));
-    warnings.extend(image_warning);
+    warnings.extend(image_warning.into_iter().chain(digest_warning));
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager
         .propose(Change::UpdateService(UpdateService {

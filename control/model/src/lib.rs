@@ -37,6 +37,7 @@ pub mod floating_ip;
 pub mod flow;
 pub mod gateway;
 pub mod id;
+pub mod image_digest;
 pub mod image_name;
 pub mod imported_service;
 pub mod ingress_ipv6;

@@ -1,10 +1,8 @@
-//! Image names, and the rules by which a tag is pinned to its digest in the registry.
+//! Image names, and the rules for when a tag is pinned to its digest in the registry.
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use skep_model::image_name;
-use skep_model::{Platform, ServiceSpec};
+use skep_model::{ServiceSpec, image_digest, image_name};
 
 use super::desired_stack::IMAGE_LABEL;
 
@@ -14,26 +12,6 @@ pub enum ResolveImage {
     Always,
     Changed,
     Never,
-}
-
-/// The response to `GET /distribution/IMAGE/json`.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Distribution {
-    descriptor: Descriptor,
-    platforms: Option<Vec<ImagePlatform>>,
-}
-
-#[derive(Deserialize)]
-struct Descriptor {
-    digest: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ImagePlatform {
-    architecture: String,
-    os: String,
 }
 
 /// Returns the name that the docker CLI sends: with a tag, and without the name of Docker Hub.
@@ -57,40 +35,9 @@ pub fn keep(spec: &mut ServiceSpec, existing: &ServiceSpec) -> bool {
             .placement
             .iter()
             .flat_map(|old| old.platforms.clone());
-        set(spec, image.clone(), platforms.collect());
+        image_digest::set(spec, image.clone(), platforms.collect());
     }
     true
-}
-
-/// Pins `image` to its digest, and restricts the service to the image's platforms.
-pub fn pin(spec: &mut ServiceSpec, distribution: &Distribution) {
-    let mut platforms = Vec::new();
-    for ImagePlatform { architecture, os } in distribution.platforms.iter().flatten() {
-        let platform = Platform {
-            // Leave the architecture empty for `arm`. Nodes report it with a variant, such as `armv7l`, so
-            // plain `arm` would match no node (moby/swarmkit#2294).
-            architecture: if architecture == "arm" { "" } else { architecture }.to_string(),
-            os: os.clone(),
-        };
-        // Attestations have an unknown platform.
-        if os != "unknown" && !platforms.contains(&platform) {
-            platforms.push(platform);
-        }
-    }
-    let image = match &spec.task.container.image {
-        image if image.contains('@') => image.clone(),
-        image => format!("{image}@{}", distribution.descriptor.digest),
-    };
-    set(spec, image, platforms);
-}
-
-fn set(spec: &mut ServiceSpec, image: String, platforms: Vec<Platform>) {
-    spec.task.container.image = image;
-    let placement = spec.task.placement.get_or_insert_default();
-    // The Compose key `platform` takes precedence over the image's platforms.
-    if placement.platforms.is_empty() {
-        placement.platforms = platforms;
-    }
 }
 
 /// The images for which a request has failed, each with its error.

@@ -345,7 +345,7 @@ fn a_digest_is_kept_only_for_the_same_tag() {
     let distribution = json!({"Descriptor": {"digest": "sha256:1"}, "Platforms": platforms});
     let mut pinned = spec(json!({"image": "web:1"}));
     let mut same = pinned.clone();
-    image::pin(&mut pinned, &serde_json::from_value(distribution).unwrap());
+    skep_model::image_digest::pin(&mut pinned, &serde_json::from_value(distribution).unwrap());
     assert_eq!(pinned.task.container.image, "web:1@sha256:1");
     assert_eq!(pinned.task.placement.as_ref().unwrap().platforms.len(), 1);
     assert!(image::keep(&mut same, &pinned) && same == pinned);

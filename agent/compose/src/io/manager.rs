@@ -11,13 +11,13 @@ use skep_client::{delete, escape, get, get_bytes, post, with_registry_auth};
 use skep_model::api::images::ImageStatus;
 use skep_model::api::secrets::{ContentRequest, ContentResponse};
 use skep_model::api::stack::{StackCheck, UnrecordedVolumes};
+use skep_model::image_digest::Distribution;
 use skep_model::{
     STACK_LABEL, SecretOrConfigId, SecretOrConfigKind, SecretOrConfigSpec, ServiceId, ServiceSpec, TaskId,
 };
 
 use super::nodes;
 use crate::core::desired_stack::{NetworkRequest, PROJECT_LABEL, Stack};
-use crate::core::image::Distribution;
 use crate::core::project::{Port, Project};
 use crate::core::swarm_state::Swarm;
 

@@ -75,7 +75,7 @@ export function rollBack(service, { version, image, replicas }) {
   const name = imageName(image) === service.image ? image.replace(/(@sha256:.{12}).*/, "$1") : imageName(image);
   const effects = [`It gets the image ${name}${isScaled ? ` and ${plural(replicas, "task")}` : ""}.`];
   if (service.update?.state.startsWith("rollback")) effects.push("This undoes the last rollback.");
-  if (isScaled && replicas === 0) effects.push(STOPS);
+  if (isScaled && replicas === 0) effects.push(...(service.desired > 0 ? [STOPS] : []));
   else if (isJob(service)) effects.push(...effectsOfUpdate(service));
   else if (service.stops_on_update) effects.push("If its tasks are replaced, it may be down until the new ones run.");
   return { version, change: "rollback", question: { title: `Roll ${service.name} back?`, effects, answer: "Roll the service back" } };

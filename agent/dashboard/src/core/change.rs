@@ -41,6 +41,7 @@ impl ChangeRequest {
     pub fn query(&self) -> String {
         match self.change {
             Change::Rollback => format!("version={}&rollback=previous", self.version),
+            Change::Image(_) => format!("version={}&skepKeepPinned=true", self.version),
             _ => format!("version={}", self.version),
         }
     }

@@ -210,6 +210,8 @@ fn service(
         update: service
             .update_status
             .as_ref()
+            // Nothing ends the update of a cron job, whose next run simply has the new spec.
+            .filter(|_| service.cron.is_none())
             .map(|status| update_progress(state, service, status, tasks)),
         ports: ports.collect(),
         networks: networks.map(|network| network.target.clone()).collect(),
