@@ -86,6 +86,8 @@ pub struct TaskStatus {
     /// The task can run only on this node, which is drained.
     #[serde(rename = "SkepDrainedNodeID")]
     pub skep_drained_node_id: NodeId,
+    /// All nodes that are not drained have as many of the service's tasks as they may.
+    pub skep_needs_another_node: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -112,7 +112,10 @@ fn report(name: &str, progress: &Progress) {
     }
     for task in &progress.staying {
         say!(
-            "{task} waits until {name} is active again, because of its data or its constraints: skep explain {task}"
+            "{task} waits until {name} is active again, because no other node can take it: skep explain {task}"
         );
+    }
+    for task in &progress.ended {
+        say!("{task} has stopped, and nothing replaces it: skep explain {task}");
     }
 }

@@ -24,6 +24,8 @@ pub struct Progress {
     pub waiting: Vec<String>,
     /// The names of the tasks that no other node can take.
     pub staying: Vec<String>,
+    /// The names of the tasks that the drain has stopped, and that nothing replaces.
+    pub ended: Vec<String>,
     /// Whether the node is down, and has not confirmed the end of a task.
     pub is_unconfirmed: bool,
 }
@@ -111,10 +113,13 @@ impl Drain {
                 .filter(|task| task.desired_state <= TaskState::Complete);
             let Some(task) = wanted.max_by_key(|task| (task.node_id != self.node_id, task.version.index))
             else {
+                progress
+                    .ended
+                    .extend(last_stopped.filter(|_| has_left).map(|task| name(task)));
                 continue;
             };
             let has_run = [TaskState::Running, TaskState::Complete].contains(&task.status.state);
-            if task.status.skep_drained_node_id == self.node_id {
+            if task.status.skep_drained_node_id == self.node_id || task.status.skep_needs_another_node {
                 progress.staying.push(name(task));
             } else if task.node_id == self.node_id && is_unfinished(task) {
                 // Only the managers' next plan shows whether the task has a successor.
@@ -140,7 +145,7 @@ mod tests {
     use crate::commands::from_json;
 
     /// Each step has tasks of one slot as `NODE DESIRED STATE`, oldest first. `n1` is drained. The node `tied`
-    /// stands for a task that waits for `n1`.
+    /// stands for a task that waits for `n1`, and `extra` for one that finds all other nodes full.
     fn last_progress(slot: u64, steps: &[&[&str]], is_down: bool) -> Progress {
         let mut drain = Drain::new("n1".into(), steps[0].iter().all(|task| !task.starts_with("n1")));
         let task = |(index, text): (usize, &&str)| -> Task {
@@ -150,7 +155,7 @@ mod tests {
             let awaited = if node == "tied" { "n1" } else { "" };
             from_json(json!({
                 "ServiceID": "s", "Slot": slot, "NodeID": node, "DesiredState": desired, "Version": {"Index": index},
-                "Status": {"State": state, "SkepDrainedNodeID": awaited},
+                "Status": {"State": state, "SkepDrainedNodeID": awaited, "SkepNeedsAnotherNode": node == "extra"},
             }))
         };
         let mut progress = Progress::default();
@@ -225,6 +230,10 @@ mod tests {
         assert_eq!(global, Progress::default());
         let tied = last_progress(1, &[&["n1 shutdown shutdown", "tied running pending"]], false);
         assert!(tied.waiting.is_empty() && tied.staying == ["web.1"]);
+        let extra = last_progress(1, &[&["n1 shutdown shutdown", "extra running pending"]], false);
+        assert_eq!(extra, tied);
+        let ended = last_progress(1, &[&["n1 running running"], &["n1 shutdown shutdown"]], false);
+        assert!(ended.waiting.is_empty() && ended.ended == ["web.1"]);
         let down = last_progress(1, &[&["n1 shutdown running", "n2 running running"]], true);
         assert!(down.waiting.is_empty() && down.is_unconfirmed);
     }

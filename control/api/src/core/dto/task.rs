@@ -7,7 +7,7 @@ use skep_model::{
     TaskState,
 };
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::tied_tasks::awaited_node;
+use skep_orchestrator::tied_tasks::{awaited_node, needs_another_node};
 
 use super::network::SwarmNetwork;
 use super::{Labels, MetaDto, VersionDto, addresses, format_time, is_empty};
@@ -55,6 +55,9 @@ struct TaskStatus {
     /// For `skep drain`: the task can run only on this node, which is drained.
     #[serde(rename = "SkepDrainedNodeID", skip_serializing_if = "Option::is_none")]
     skep_drained_node_id: Option<NodeId>,
+    /// For `skep drain`: all other nodes have as many of the service's tasks as they may.
+    #[serde(skip_serializing_if = "is_empty")]
+    skep_needs_another_node: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -130,6 +133,8 @@ pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
             },
             skep_still_unhealthy: task.status.reason == ErrorReason::StillUnhealthy,
             skep_drained_node_id: awaited_node(state, task).filter(is_drained).cloned(),
+            skep_needs_another_node: needs_another_node(state, task)
+                && state.nodes.keys().any(|id| is_drained(&id)),
         },
         desired_state: task.desired_state().as_str(),
         networks_attachments: attachments.collect(),
