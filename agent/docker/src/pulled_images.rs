@@ -20,6 +20,8 @@ pub struct PulledImages {
     stored: tokio::sync::Mutex<Vec<u8>>,
     /// Notified after each pull.
     pub pulled: Notify,
+    /// Notified after anybody has removed an image or a tag.
+    pub removed: Notify,
 }
 
 /// The host's time, which the Engine's events have too.
@@ -45,6 +47,7 @@ impl PulledImages {
             stored: serde_json::json!(ledger).to_string().into_bytes().into(),
             ledger: Mutex::new(ledger),
             pulled: Notify::new(),
+            removed: Notify::new(),
         }
     }
 

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_docker::engine::EngineError;
+use skep_docker::engine::image_origin::Origin;
 use skep_docker::engine::image_pull::is_login_refused;
 use skep_host::error_format::chain;
 use skep_model::image_name::is_pinned;
 use skep_model::{SpareImageAssignment, SpareImages};
 use skep_orchestrator::spare_images::hash;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use crate::image_cleanup::ImageCleanup;
 use crate::state::SelfReporter;
@@ -18,8 +19,10 @@ use crate::state::SelfReporter;
 /// Spare copies are pulled only while the disk's usage is below this.
 const MAX_PERCENT: u64 = 70;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A user may have pruned a copy, and a login may have expired.
+/// A login may have expired.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The copies are checked this long after any image was removed. A prune removes many.
+const REMOVAL_DELAY: Duration = Duration::from_secs(2);
 /// The first delay after a failure that may pass. It doubles up to [`CHECK_INTERVAL`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The limit keeps the node's description small.
@@ -28,14 +31,22 @@ const MAX_REPORTED: usize = 2000;
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Outcome {
     Present,
+    /// The node has the tag, but could not check it against the registry.
+    Unchecked,
     Refused,
     NoSpace,
     Failed,
 }
 
+impl Outcome {
+    fn has_image(self) -> bool {
+        matches!(self, Outcome::Present | Outcome::Unchecked)
+    }
+}
+
 struct Attempt {
     hash: u64,
-    auth: String,
+    spare: SpareImageAssignment,
     outcome: Outcome,
     delay: Duration,
     next_at: Instant,
@@ -53,7 +64,7 @@ pub async fn run(cleanup: ImageCleanup, reporter: SelfReporter) {
         // A copy is still reported for a while after its assignment has ended, so that the managers come back to
         // it after this node was away.
         attempts.retain(|image, attempt| {
-            spares.contains_key(image) || attempt.outcome == Outcome::Present && now < attempt.next_at
+            spares.contains_key(image) || attempt.outcome.has_image() && now < attempt.next_at
         });
         let current = report(&attempts, lacks_space);
         if current != reported {
@@ -62,22 +73,22 @@ pub async fn run(cleanup: ImageCleanup, reporter: SelfReporter) {
         }
         let is_due = |spare: &&SpareImageAssignment| {
             let last = attempts.get(&spare.image);
-            last.is_none_or(|last| last.auth != spare.auth || last.next_at <= now)
+            last.is_none_or(|last| last.spare != **spare || last.next_at <= now)
         };
         // New images come first, because their login may be valid only for minutes.
         let due = spares.values().filter(is_due);
         if let Some(spare) = due.min_by_key(|spare| attempts.contains_key(&spare.image)) {
-            let last = attempts.get(&spare.image).filter(|last| last.auth == spare.auth);
+            let last = attempts.get(&spare.image).filter(|last| last.spare == *spare);
             let has_pulled = last.is_some_and(|last| last.outcome == Outcome::Present);
             let outcome = attempt(&cleanup, spare, has_pulled, &mut lacks_space).await;
             let delay = match (outcome, last) {
-                (Outcome::Failed, Some(last)) => CHECK_INTERVAL.min(last.delay * 2),
-                (Outcome::Failed, None) => FIRST_RETRY_DELAY,
+                (Outcome::Failed | Outcome::Unchecked, Some(last)) => CHECK_INTERVAL.min(last.delay * 2),
+                (Outcome::Failed | Outcome::Unchecked, None) => FIRST_RETRY_DELAY,
                 _ => CHECK_INTERVAL,
             };
             let attempt = Attempt {
                 hash: hash(&spare.image),
-                auth: spare.auth.clone(),
+                spare: spare.clone(),
                 outcome,
                 delay,
                 next_at: Instant::now() + delay,
@@ -87,15 +98,29 @@ pub async fn run(cleanup: ImageCleanup, reporter: SelfReporter) {
         }
         drop(assignments);
         let next_at = attempts.values().map(|attempt| attempt.next_at).min();
-        match timeout_at(next_at.unwrap_or(now + CHECK_INTERVAL), desired.changed()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return,
-            Err(_) => lacks_space = lacks_space && !cleanup.make_room(MAX_PERCENT).await,
+        let removal = async {
+            match cleanup.engine.pulled_images() {
+                Some(pulled) => pulled.removed.notified().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            changed = desired.changed() => if changed.is_err() {
+                return;
+            },
+            () = removal => {
+                let due_at = Instant::now() + REMOVAL_DELAY;
+                let copies = attempts.values_mut().filter(|attempt| attempt.outcome.has_image());
+                copies.for_each(|attempt| attempt.next_at = attempt.next_at.min(due_at));
+            }
+            () = sleep_until(next_at.unwrap_or(now + CHECK_INTERVAL)) => {
+                lacks_space = lacks_space && !cleanup.make_room(MAX_PERCENT).await;
+            }
         }
     }
 }
 
-/// A tag is pulled again with each new login, because a deployment may have moved it.
+/// A tag is pulled again after each deployment, which may have moved it.
 async fn attempt(
     cleanup: &ImageCleanup,
     spare: &SpareImageAssignment,
@@ -105,7 +130,12 @@ async fn attempt(
     let (engine, image) = (&cleanup.engine, &spare.image);
     let mut is_present = false;
     let result: Result<Outcome, EngineError> = async {
-        is_present = engine.has_image(image).await?;
+        let origin = engine.image_origin(image).await?;
+        if origin == Some(Origin::Node) && !is_pinned(image) {
+            // A pull would take the tag from an image that a user has built or loaded.
+            return Ok(Outcome::Failed);
+        }
+        is_present = origin.is_some();
         if is_present && (has_pulled || is_pinned(image)) {
             return Ok(Outcome::Present);
         }
@@ -129,20 +159,24 @@ async fn attempt(
             Outcome::Failed
         }
     });
-    if is_present { Outcome::Present } else { outcome }
+    if is_present && outcome != Outcome::Present {
+        Outcome::Unchecked
+    } else {
+        outcome
+    }
 }
 
 fn report(attempts: &BTreeMap<String, Attempt>, lacks_space: bool) -> SpareImages {
-    let with = |outcome| {
-        let matching = attempts.iter().filter(|(_, attempt)| attempt.outcome == outcome);
+    let with = |matches: fn(Outcome) -> bool| {
+        let matching = attempts.iter().filter(|(_, attempt)| matches(attempt.outcome));
         matching
             .take(MAX_REPORTED)
             .map(|(_, attempt)| attempt.hash)
             .collect()
     };
     SpareImages {
-        present: with(Outcome::Present),
-        refused: with(Outcome::Refused),
+        present: with(Outcome::has_image),
+        refused: with(|outcome| outcome == Outcome::Refused),
         lacks_space,
     }
 }

@@ -14,6 +14,9 @@ pub struct SpareImageAssignment {
     /// The service's `X-Registry-Auth`.
     #[prost(string, tag = "2")]
     pub auth: String,
+    /// Changes with each deployment that may have moved the tag. 0 for an image with a digest.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
 }
 
 impl fmt::Debug for SpareImageAssignment {

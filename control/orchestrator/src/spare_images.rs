@@ -124,10 +124,27 @@ pub fn assignments(state: &ClusterState) -> BTreeMap<NodeId, Assignments> {
         if let Some(auth) = login(&service.spec.task)
             && let Some(node) = holders.get_or_insert_with(|| Holders::new(state)).choose(service)
         {
-            all.entry(node.id.clone()).or_default().put(SpareImageAssignment {
-                image: service.spec.task.container.image.clone(),
-                auth: auth.clone(),
-            });
+            let (spares, image) = (
+                all.entry(node.id.clone()).or_default(),
+                &service.spec.task.container.image,
+            );
+            let revision = if image_name::is_pinned(image) {
+                0
+            } else {
+                service.user_version
+            };
+            // Of several services with one image, the one that was deployed last has the newest login.
+            if spares
+                .spare_images
+                .get(image)
+                .is_none_or(|other| other.revision <= revision)
+            {
+                spares.put(SpareImageAssignment {
+                    image: image.clone(),
+                    auth: auth.clone(),
+                    revision,
+                });
+            }
         }
     }
     all

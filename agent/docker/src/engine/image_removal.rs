@@ -36,10 +36,14 @@ impl Engine {
         Ok(listing)
     }
 
-    /// Drops each image from the ledger that a user pulls, loads or tags. Returns when the Engine stops.
+    /// Drops each image from the ledger that a user pulls, loads or tags, and signals removals. Returns
+    /// when the Engine stops.
     pub async fn follow_image_events(&self, pulled: &PulledImages) -> Result<(), EngineError> {
         let docker = self.client("follow events of", "the Docker Engine")?;
-        let filters = HashMap::from([("type", vec!["image"]), ("event", vec!["pull", "load", "tag"])]);
+        let filters = HashMap::from([
+            ("type", vec!["image"]),
+            ("event", vec!["pull", "load", "tag", "untag", "delete"]),
+        ]);
         // The Engine still has its last events from the time when the agent was away.
         let options = EventsOptionsBuilder::default()
             .filters(&filters)
@@ -49,6 +53,10 @@ impl Engine {
         while let Some(event) = events.next().await {
             let event =
                 event.map_err(|source| engine_error("follow events of", "the Docker Engine", source))?;
+            if matches!(event.action.as_deref(), Some("untag" | "delete")) {
+                pulled.removed.notify_one();
+                continue;
+            }
             let name = event.actor.and_then(|actor| actor.id).unwrap_or_default();
             if let Some(id) = self.inspect_image(&name).await?.and_then(|image| image.id) {
                 pulled.with(|ledger| ledger.on_event(&id, event.time_nano.unwrap_or(i64::MAX)));
