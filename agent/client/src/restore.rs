@@ -34,11 +34,13 @@ pub async fn send(
     key: &BackupKey,
     addresses: AddressOptions,
     losses: Option<Losses>,
+    keeps_volumes: bool,
 ) -> anyhow::Result<String> {
     let request = RestoreRequest {
         key: key.text(),
         addresses,
         losses,
+        keeps_volumes,
     };
     let body = [serde_json::to_vec(&request)?, vec![b'\n'], file].concat();
     decode(&post_long_running("/skep/restore", body.into()).await?)

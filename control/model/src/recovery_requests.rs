@@ -26,6 +26,9 @@ pub struct RestoreRequest {
     /// Set if the backup comes from a repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses: Option<Losses>,
+    /// Whether to use the volumes that an earlier restore has left on this host.
+    #[serde(default)]
+    pub keeps_volumes: bool,
 }
 
 /// What a restored swarm gives up, and the backups that replace it. Must never be logged.

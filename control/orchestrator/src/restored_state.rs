@@ -168,6 +168,16 @@ pub fn backup_to_restore<'a>(record: &'a VolumeRecord, losses: &'a Losses) -> Op
         .or(recorded)
 }
 
+/// Whether a host's data comes from a restore that the backups know nothing of, such as a rehearsal. Its generation
+/// would make it look newer than the backups.
+pub fn is_from_other_restore(record: &VolumeRecord, losses: Option<&Losses>, marker: &VolumeMarker) -> bool {
+    let newest = losses.and_then(|losses| backup_to_restore(record, losses));
+    let known = record
+        .generation
+        .max(newest.map_or(0, |backup| backup.generation));
+    marker.id == record.id && marker.is_restored && marker.generation > known
+}
+
 /// Applies `docker node rm --force`. The node's standbys are hidden meanwhile, because they would prevent it.
 fn remove_node(state: &mut ClusterState, id: &NodeId, now: Timestamp) {
     let command = Command {

@@ -144,6 +144,13 @@ fn restore(cluster: &Cluster, dir: &Path, saved: u64) -> Result<()> {
         .path();
     fs::write(backups.join("skep-20990101-000000.backup"), "forged")?;
 
+    host.exec(&[
+        "cp",
+        "-a",
+        &format!("{shared}/repository"),
+        &format!("{shared}/copy"),
+    ])?
+    .ok()?;
     let output = skep(host, &format!("{restore}/key --lost all"))?;
     let rows = output.lines().filter(|line| line.trim_end().ends_with(" old"));
     ensure!(rows.count() == 5, "{output}");
@@ -151,6 +158,19 @@ fn restore(cluster: &Cluster, dir: &Path, saved: u64) -> Result<()> {
     ensure!(restored >= saved && saved > 0, "{restored} of {saved} commits");
     ensure!(exec(cluster, "notes", "cat /notes/file /run/secrets/token")? == "saved\npassword");
     ensure!(swarm::nodes(host)?.len() == 1);
+
+    // For the copy of the repository, that restore was a rehearsal.
+    exec(cluster, "notes", "echo rehearsed >/notes/file")?;
+    docker(host, "swarm leave --force")?;
+    let again = format!("{restore}/key --lost all").replace("/repository", "/copy");
+    refusal(host, &again, "counter, notes, postgres, redis, sqlite")?;
+    until("the removal", BACKUP_TIMEOUT, || {
+        host.engine(&["volume", "rm", "--force", "notes"])?.ok().map(Some)
+    })?;
+    refusal(host, &again, ": counter, postgres, redis, sqlite")?;
+    skep(host, &format!("{again} --keep-volumes"))?;
+    ensure!(exec(cluster, "notes", "cat /notes/file")? == "saved");
+    ensure!(commits(cluster)? >= restored);
     Ok(())
 }
 

@@ -35,6 +35,9 @@ pub struct Options {
     /// prompt]
     #[arg(long, value_name = "NODES")]
     lost: Option<String>,
+    /// Use the volumes that an earlier restore has left on this host, instead of the backups
+    #[arg(long)]
+    keep_volumes: bool,
     #[command(flatten)]
     server: ServerOptions,
     #[command(flatten)]
@@ -68,7 +71,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    let address = send(file, &key, options.addresses.into(), None).await?;
+    let address = send(file, &key, options.addresses.into(), None, options.keep_volumes).await?;
     say!("Restored {}. {NO_VOLUMES}", summary(&backup));
     say!("{}", next_steps(&backup, &address, &Losses::default()));
     Ok(())
@@ -98,7 +101,14 @@ async fn from_repository(location: &str, options: Options) -> anyhow::Result<()>
         return Ok(());
     }
     losses.nodes = losses::ask(&backup.state, options.lost)?;
-    let address = send(file, &key, options.addresses.into(), Some(losses.clone())).await?;
+    let address = send(
+        file,
+        &key,
+        options.addresses.into(),
+        Some(losses.clone()),
+        options.keep_volumes,
+    )
+    .await?;
     say!("Restored the swarm. {}", next_steps(&backup, &address, &losses));
     let steps = Vec::from_iter(losses::standby_steps(&backup, &losses));
     if !steps.is_empty() {

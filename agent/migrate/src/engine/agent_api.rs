@@ -52,7 +52,7 @@ pub async fn skep_state() -> anyhow::Result<Backup> {
 pub async fn start_in_skep(backup: &Backup, addresses: AddressOptions) -> anyhow::Result<()> {
     say!("starting the swarm in Skep");
     let key = BackupKey::new(rand::random());
-    restore::send(backup.seal(&key, rand::random())?, &key, addresses, None).await?;
+    restore::send(backup.seal(&key, rand::random())?, &key, addresses, None, false).await?;
     let cluster = backup.state.cluster.as_ref();
     if cluster.is_some_and(|cluster| !cluster.unlock_key.is_empty()) {
         say!(

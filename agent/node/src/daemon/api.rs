@@ -52,7 +52,7 @@ use crate::core::self_report::SelfReport;
 use crate::state::MemberChannels;
 
 impl Daemon {
-    fn volume_store(&self) -> Store {
+    pub(super) fn volume_store(&self) -> Store {
         Store {
             engine: self.context.engine.clone(),
             state_dir: self.context.state_dir.clone(),

@@ -2,15 +2,18 @@
 //! addresses. `control/manager/src/run/restore.rs` writes the files, and `agent/cli/src/commands/restore.rs`
 //! defines the command.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use skep_api::ApiError;
 use skep_common::blocking::blocking;
 use skep_host::error_format::chain;
 use skep_manager::RunError;
 use skep_model::desired_state::DesiredState;
-use skep_model::recovery_requests::{AddressOptions, RestoreRequest};
+use skep_model::recovery_requests::{AddressOptions, Losses, RestoreRequest};
 use skep_orchestrator::backup_file::{Backup, BackupKey};
-use skep_orchestrator::restored_state::Host;
+use skep_orchestrator::restored_state::{Host, is_from_other_restore};
+use skep_volume::identity::removal;
 
 use super::errors::error;
 use super::join::{addresses, describe, interfaces};
@@ -37,6 +40,10 @@ impl Daemon {
             return Err(already_member_error());
         }
         let backup = open_backup(file, &request.key, self.context.newest_level).await?;
+        if !request.keeps_volumes {
+            self.refuse_restored_volumes(&backup, request.losses.as_ref())
+                .await?;
+        }
         let (listen, host) = self.describe_host(&request.addresses).await?;
         let slot = self.prepare_for_new_swarm(slot).await?;
         let state_dir = &self.context.state_dir;
@@ -63,6 +70,31 @@ impl Daemon {
         };
         self.start_member_and_wait(start, slot).await;
         Ok(host.manager_address)
+    }
+
+    /// Only the user knows whether an earlier restore on this host was a rehearsal, or has the newest data.
+    async fn refuse_restored_volumes(
+        &self,
+        backup: &Backup,
+        losses: Option<&Losses>,
+    ) -> Result<(), ApiError> {
+        let store = self.volume_store();
+        let mut names = BTreeSet::new();
+        for record in backup.state.volumes.values() {
+            let marker = removal::marker_of(&store, &record.name).await;
+            if marker.is_some_and(|marker| is_from_other_restore(record, losses, &marker)) {
+                names.insert(record.name.as_str());
+            }
+        }
+        if names.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "an earlier restore has left these volumes on this host, and they may be older than the backups: {}. If that was \
+             a rehearsal, remove them with `docker volume rm`. To use them instead of the backups, add --keep-volumes",
+            Vec::from_iter(names).join(", ")
+        );
+        Err(error(409, text))
     }
 
     /// Chooses addresses as `docker swarm init` does. Also returns where the manager listens.
