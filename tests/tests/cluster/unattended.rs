@@ -10,7 +10,7 @@ use serde_json::json;
 use skep_tests::engine::Engine;
 use skep_tests::health::{Repair, check_fault_among_others};
 use skep_tests::suite::{Test, slow};
-use skep_tests::{Cluster, Node, command, network, swarm, until, wait};
+use skep_tests::{Cluster, Node, command, http, network, swarm, until, wait};
 
 use super::DEFAULT_TIMEOUT;
 
@@ -112,6 +112,8 @@ fn run(kind: Engine) -> Result<()> {
         })?;
         fixture.publish("own:1")?;
         let own = fixture.deploy_versions().context("deploy")?;
+        fixture.move_tags().context("move tags")?;
+        fixture.change_tag().context("change a tag")?;
         fixture.expire_login().context("expire the login")?;
         drop(registry);
         fixture.fail_over(&own).context("fail over")
@@ -245,6 +247,75 @@ impl Fixture {
             own.extend((version == 2).then_some(pinned));
         }
         Ok(own)
+    }
+
+    /// A spare copy follows its tag, returns after its removal, and leaves a user's image its tag.
+    fn move_tags(&self) -> Result<()> {
+        let id = |node, image: &str| engine(node, &format!("image inspect --format {{{{.Id}}}} {image}"));
+        let options = "--quiet --detach --with-registry-auth --no-resolve-image";
+        let create = |name: &str, image: &str| {
+            let line = format!(
+                "service create {options} --init --constraint node.role==worker --name {name} {image} sleep 10000"
+            );
+            self.docker(self.manager(), 0, &line)?;
+            anyhow::Ok(self.cluster.node(5 - self.wait_for(name, 0)?.0.number()))
+        };
+        let built = self.publish("built:0")?;
+        for node in self.workers() {
+            engine(node, &format!("tag busybox {built}"))?;
+        }
+        let idle = create("built", &built)?;
+        let moved = self.publish("moved:0")?;
+        create("moved", &moved)?;
+        let same_copies = |old: &str| {
+            let found = until("the same copies", DEFAULT_TIMEOUT, || {
+                let [one, other] = [2, 3].map(|number| id(self.cluster.node(number), &moved));
+                let one = one?;
+                Ok((one == other? && one != old).then_some(one))
+            });
+            found.map(|(id, _)| id)
+        };
+        let first = same_copies("")?;
+        let spare = self.cluster.node(5 - self.wait_for("moved", 0)?.0.number());
+        engine(spare, &format!("rmi {moved}"))?;
+        same_copies("")?;
+        self.publish("moved:0")?;
+        self.docker(
+            self.manager(),
+            0,
+            &format!("service update {options} --force moved"),
+        )?;
+        same_copies(&first)?;
+        ensure!(id(idle, &built)? == id(idle, "busybox")?);
+        self.manager()
+            .docker_ok(&words("service rm built moved"))
+            .map(drop)
+    }
+
+    /// Sends the dashboard's request, which has no login.
+    fn change_tag(&self) -> Result<()> {
+        let (old, new) = (self.publish("pinned:0")?, self.publish("pinned:1")?);
+        let create =
+            format!("service create --quiet --detach --with-registry-auth --replicas 0 --name pinned {old}");
+        self.docker(self.manager(), 0, &create)?;
+        let absent = format!("{}/pinned:2", host());
+        for (image, is_found) in [(new, true), (absent, false)] {
+            let mut service = http::get(self.manager(), "/services/pinned")?;
+            service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = json!(image);
+            let path = format!(
+                "/services/pinned/update?version={}&skepKeepPinned=true",
+                service["Version"]["Index"]
+            );
+            let response = http::request(self.manager(), "POST", &path, Some(&service["Spec"]))?;
+            let inspect = "service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Image}} pinned";
+            let stored = self.manager().docker_ok(&words(inspect))?;
+            ensure!(
+                stored.starts_with(&image) && stored.contains("@sha256:") == is_found,
+                "{stored}"
+            );
+            ensure!(response.json()?["Warnings"].is_null() == is_found);
+        }
+        self.manager().docker_ok(&words("service rm pinned")).map(drop)
     }
 
     /// `api` may move only after its login has expired, so the other worker needs a login of its own.

@@ -259,6 +259,7 @@ fn drain_waits_until_the_tasks_have_moved(fixture: &Fixture) -> Result<()> {
     let slow_start = ["--health-cmd=true", "--health-interval=3s", "--replicas=3"];
     fixture.create("moving", &slow_start, "3/3")?;
     fixture.create("tied", &["--constraint", &node], "1/1")?;
+    fixture.create("each", &["--replicas=3", "--replicas-max-per-node=1"], "3/3")?;
     let drain = |timeout| {
         fixture
             .node(1)
@@ -276,11 +277,14 @@ fn drain_waits_until_the_tasks_have_moved(fixture: &Fixture) -> Result<()> {
             .node(3)
             .docker_ok(&["ps", "--quiet", "--filter=label=com.docker.swarm.task"])?;
         ensure!(replicas == "3/3" && left.is_empty(), "{replicas}, {left}");
-        ensure!(output.contains("tied.1 waits until"), "{output}");
+        ensure!(
+            output.contains("tied.1 waits until") && output.contains("each."),
+            "{output}"
+        );
         Ok(())
     })();
     fixture.docker(&["node", "update", "--availability=active", name])?;
-    result.and(fixture.remove(&["moving", "tied"]))
+    result.and(fixture.remove(&["moving", "tied", "each"]))
 }
 
 /// A drained node stands in for a node that has not joined yet.
