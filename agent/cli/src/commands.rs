@@ -103,6 +103,9 @@ pub enum Command {
     /// End all containers when Docker is stopped; started by systemd
     #[command(hide = true)]
     Shutdown(options::Options),
+    /// End all containers when Docker is stopped after it has failed; started by systemd
+    #[command(hide = true)]
+    StopSurvivors(options::Options),
     /// Take this node out of its swarm and remove what Skep created here; run by the package
     #[command(hide = true)]
     Uninstall {

@@ -59,6 +59,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::BeforeDocker(agent) => runtime.block_on(skep_node::docker_start::run(&agent)),
         Command::Shutdown(agent) => runtime.block_on(skep_node::docker_stop::run(&agent)),
+        Command::StopSurvivors(agent) => runtime.block_on(skep_node::docker_stop::stop_survivors(&agent)),
         Command::Uninstall { keep: true, agent } => daemon::save_for_purge(&agent),
         Command::Uninstall { keep: false, agent } => {
             logging::init(&agent.log)?;

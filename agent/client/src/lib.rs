@@ -288,7 +288,7 @@ async fn connect(endpoint: &Endpoint) -> anyhow::Result<Connection> {
         return Ok(connection);
     }
     let connect_context = || match ConfigFile::read() {
-        Ok(_) => format!("connect to the agent at {endpoint} (is skep agent running?)"),
+        Ok(_) => format!("connect to the agent at {endpoint} (if it is stopped: systemctl start skep)"),
         Err(error) => format!("the agent is not running, and cannot start: {error:#}"),
     };
     let stream = match endpoint {

@@ -18,7 +18,7 @@ use nix::sys::signal::Signal;
 use sd_notify::NotifyState;
 use serde::de::IgnoredAny;
 use skep_docker::engine::Engine;
-use skep_docker::socket::live_restore_switch::{Marker, reload};
+use skep_docker::socket::live_restore_switch::{Marker, is_off_at_start, reload};
 use skep_docker::socket::{dockerd_unit, live_restore, restart_lock};
 use skep_docker::task_files::TaskFiles;
 use skep_host::docker_socket::{current_engine_socket, is_taken};
@@ -33,6 +33,8 @@ use crate::io::container_process::Process;
 use crate::io::running_containers::{self, KILL_TIMEOUT, RunningContainer};
 
 const UNIT: &str = "docker.service";
+/// A transient unit that `docker.service` creates when it fails, and that is stopped with it.
+const SURVIVORS_UNIT: &str = "skep-survivors.service";
 /// How long the stop waits for other nodes to stop sending new connections to this node's tasks. They learn
 /// of the stop from the next probe.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
@@ -56,14 +58,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     }
     let engine = Engine::new(current_engine_socket(options.docker_socket.as_deref()));
     if systemd::has_job(UNIT, "stop").await? && !restart_lock::is_held()? {
-        // Otherwise the agent's next request would start Docker again. A start of Docker starts its socket too.
-        let stop_socket = [
-            "stop",
-            "--no-block",
-            "--job-mode=ignore-requirements",
-            "docker.socket",
-        ];
-        succeeded("stop Docker's socket", systemd::systemctl(&stop_socket).await);
+        stop_socket().await;
     } else if !restart_ends_containers(&engine).await? {
         return Ok(());
     }
@@ -91,6 +86,35 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     stop.run(docker_stops_containers).await
 }
 
+/// `skep stop-survivors`: does the work of [`run`] if `docker.service` is stopped after a crash or a failed start.
+///
+/// # Errors
+/// The same as for [`run`].
+pub async fn stop_survivors(options: &Options) -> anyhow::Result<()> {
+    let is_stop = systemd::has_job(SURVIVORS_UNIT, "stop").await? && !restart_lock::is_held()?;
+    if !is_stop || Marker::current() == Marker::Unmanaged || dockerd_unit::dockerd_pid().await?.is_some() {
+        return Ok(());
+    }
+    stop_socket().await;
+    announce_for_survivors(options).await?;
+    let stop = Stop {
+        data_root: dockerd_unit::data_root().await,
+        files: task_files(options),
+    };
+    stop.run(false).await
+}
+
+/// Keeps the agent's next request from starting Docker again. A start of Docker starts its socket too.
+async fn stop_socket() {
+    let stop = [
+        "stop",
+        "--no-block",
+        "--job-mode=ignore-requirements",
+        "docker.socket",
+    ];
+    succeeded("stop Docker's socket", systemd::systemctl(&stop).await);
+}
+
 /// Handles the containers that have outlasted dockerd, as after its crash. Without `live-restore`, the next dockerd
 /// ends them at its start.
 pub(crate) async fn announce_for_survivors(options: &Options) -> anyhow::Result<()> {
@@ -115,8 +139,13 @@ fn task_files(options: &Options) -> Option<TaskFiles> {
 
 /// A dockerd that has exited or hangs ends no container. See [`announce_for_survivors`] for that case.
 async fn restart_ends_containers(engine: &Engine) -> anyhow::Result<bool> {
-    Ok(dockerd_unit::dockerd_pid().await?.is_some()
-        && succeeded("query Docker", engine.info().await).is_some_and(|info| !info.live_restore))
+    if dockerd_unit::dockerd_pid().await?.is_none() {
+        return Ok(false);
+    }
+    // A rewritten `daemon.json` may lack Skep's option. The next dockerd would then kill the containers, and
+    // not start those with `unless-stopped` (moby/moby#31735). With an invalid file, it does not start at all.
+    let loses_option = Marker::current() == Marker::On && matches!(is_off_at_start().await, Ok(true));
+    Ok(succeeded("query Docker", engine.info().await).is_some_and(|info| !info.live_restore || loses_option))
 }
 
 struct Stop {

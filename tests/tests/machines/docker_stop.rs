@@ -93,6 +93,10 @@ fn every_stop_of_docker_is_graceful(machines: &Machines) -> Result<()> {
         "systemctl stop containerd; systemctl stop docker",
         "docker pause $(docker run --detach busybox sleep 1000)
         systemctl kill --kill-who=main --signal=STOP docker; systemctl stop docker",
+        // A failed restart leaves the containers running, and the unit without a stop command.
+        "cp /etc/docker/daemon.json /root; echo '{' >/etc/docker/daemon.json; ! systemctl restart docker
+        until systemctl is-failed docker; do sleep 1; done; test ! -e /root/out/clean
+        systemctl stop docker; mv /root/daemon.json /etc/docker",
     ] {
         wait_for(machine, "rm /root/out/ready")?;
         machine.sh(script)?;
@@ -101,7 +105,13 @@ fn every_stop_of_docker_is_graceful(machines: &Machines) -> Result<()> {
         machine.sh(&format!("systemctl start skep; {START}"))?;
         wait_for(machine, "docker exec plain true")?;
     }
-    Ok(())
+    // Without live-restore in the file, a restart is a stop.
+    wait_for(machine, "rm /root/out/ready")?;
+    machine
+        .sh("cp /etc/docker/daemon.json /root; echo {} >/etc/docker/daemon.json; systemctl restart docker")?;
+    wait_for(machine, "docker exec plain true")?;
+    machine.sh("rm /root/out/clean; mv /root/daemon.json /etc/docker; systemctl reload docker")?;
+    wait_for(machine, "docker info | grep 'Live Restore Enabled: true'")
 }
 
 fn expect_stopped(machine: &Machine) -> Result<()> {

@@ -96,10 +96,10 @@ impl Results {
                 match self.report(node, service) {
                     Some(report) => self.collect_failures(report, &mut failures),
                     None => {
-                        let reason = self
-                            .unstarted
-                            .get(node)
-                            .map_or("it reported nothing", String::as_str);
+                        let reason = self.unstarted.get(node).map_or(
+                            "it has not reported in time. The node may be overloaded",
+                            String::as_str,
+                        );
                         failures.push(format!(
                             "{node}: no container on {}: {reason}",
                             network_kind(service)
