@@ -4,7 +4,6 @@ use skep_model::*;
 
 use crate::labels;
 use crate::state::ClusterState;
-use crate::volume_data::clusters::is_cluster;
 use crate::volume_data::clusters::replicates_itself;
 use crate::volume_data::local_volumes;
 

@@ -49,7 +49,7 @@ pub async fn run(
             false => RECHECK_INTERVAL,
         };
         tokio::select! {
-            () = sleep(interval) => {}
+            () = timer_grid::sleep(interval) => {}
             Ok(()) = rules.changed() => {}
             changed = interfaces.changed() => if changed.is_err() {
                 return;

@@ -59,7 +59,7 @@ struct GcTimer {
 
 impl GcTimer {
     fn new() -> GcTimer {
-        let mut tick = timer_grid::interval(PRESSURE_CHECK_INTERVAL);
+        let tick = timer_grid::interval(PRESSURE_CHECK_INTERVAL);
         let due = Instant::now();
         GcTimer { tick, due }
     }
