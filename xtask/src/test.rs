@@ -22,7 +22,7 @@ use skep_tests::suite::Selection;
 use skep_tests::suite::report;
 use skep_tests::testbox;
 
-use self::layer::{Layer, MEASURING};
+use self::layer::{Layer, MEASURING, STAGES};
 use self::runner::{Runner, cargo_test};
 use self::summary::Summary;
 use crate::release::{baseline, test_key};
@@ -141,7 +141,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let runner = runner(agent, &layers, options)?;
     let mut outcomes = Vec::new();
-    for stage in layer::stages(options.selection()) {
+    for stage in STAGES {
         if let Some(lock) = options.measure_after.as_ref().filter(|_| stage == MEASURING) {
             wait_for_lock(lock)?;
         }

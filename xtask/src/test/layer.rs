@@ -2,7 +2,6 @@
 
 use clap::ValueEnum;
 use skep_tests::engine;
-use skep_tests::suite::Selection;
 
 use crate::host::{LOOP_DEVICES, NAMESPACES, NODES, Requirement};
 use crate::setup::Purpose;
@@ -86,34 +85,24 @@ impl Job {
 /// Layers that run one after the other.
 pub type Lane = &'static [Layer];
 
-/// Returns the order of the layers. The lanes of a stage run in parallel, because their tests mostly wait.
-/// `Unit` runs alone, because it fills all cores.
-pub fn stages(selection: Selection) -> [&'static [Lane]; 3] {
-    const SWARM: Lane = &[Layer::Swarm, Layer::Smoke];
-    const OTHERS: Lane = &[
-        Layer::Pages,
-        Layer::Oracle,
-        Layer::Node,
-        Layer::Ebpf,
-        Layer::Topologies,
-    ];
-    let waiting: &[Lane] = match selection {
-        // `Ebpf`, `Smoke` and `Machines` come late in their lanes, because lint needs the CPU first in CI.
-        Selection::Basic | Selection::Gate => &[
-            SWARM,
-            &[Layer::Basics, Layer::Cluster, Layer::Web, Layer::Machines],
-            OTHERS,
+/// The order of the layers. The lanes of a stage run in parallel, because their tests mostly wait. `Unit`
+/// runs alone, because it fills all cores. `Ebpf`, `Smoke` and `Machines` come late in their lanes, because
+/// lint needs the CPU first in CI.
+pub const STAGES: [&[Lane]; 3] = [
+    &[&[Layer::Unit]],
+    &[
+        &[Layer::Swarm, Layer::Smoke],
+        &[Layer::Basics, Layer::Cluster, Layer::Web, Layer::Machines],
+        &[
+            Layer::Pages,
+            Layer::Oracle,
+            Layer::Node,
+            Layer::Ebpf,
+            Layer::Topologies,
         ],
-        // The slow tests of `Machines` take as long as a whole lane.
-        Selection::Slow | Selection::All => &[
-            SWARM,
-            &[Layer::Basics, Layer::Cluster, Layer::Web],
-            OTHERS,
-            &[Layer::Machines],
-        ],
-    };
-    [&[&[Layer::Unit]], waiting, MEASURING]
-}
+    ],
+    MEASURING,
+];
 
 /// These layers check whether and how long connections are interrupted. They run alone and last.
 pub const MEASURING: &[Lane] = &[&[Layer::Faults, Layer::Ingress]];
@@ -254,11 +243,9 @@ mod tests {
 
     #[test]
     fn each_layer_runs_once_and_is_shown_if_it_runs_alone() {
-        for stages in [Selection::Gate, Selection::All].map(stages) {
-            for layer in Layer::all().into_iter().chain(Layer::DEFAULT) {
-                let lanes: Vec<Vec<Layer>> = stages.iter().flat_map(|stage| lanes(stage, &[layer])).collect();
-                assert_eq!(lanes, [[layer]]);
-            }
+        for layer in Layer::all().into_iter().chain(Layer::DEFAULT) {
+            let lanes: Vec<Vec<Layer>> = STAGES.iter().flat_map(|stage| lanes(stage, &[layer])).collect();
+            assert_eq!(lanes, [[layer]]);
         }
     }
 
