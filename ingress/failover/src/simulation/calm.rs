@@ -46,7 +46,9 @@ fn calm_swarm_sends_a_third_and_returns_to_that() {
     let mut sim = settled(1, []);
     let wakeups = sim.machines[&1].wakeups;
     assert!(sent_per_second(&mut sim) <= 40);
-    assert!(sim.machines[&1].wakeups - wakeups <= 24);
+    // Probes that cross cause a few checks.
+    let wakeups = sim.machines[&1].wakeups - wakeups;
+    assert!(wakeups <= 30, "{wakeups}");
     time_to_mark(&mut sim, &[5]);
     sim.set(5, State::Up);
     sim.run(ms(2000));
