@@ -259,7 +259,11 @@ fn drain_waits_until_the_tasks_have_moved(fixture: &Fixture) -> Result<()> {
     let slow_start = ["--health-cmd=true", "--health-interval=3s", "--replicas=3"];
     fixture.create("moving", &slow_start, "3/3")?;
     fixture.create("tied", &["--constraint", &node], "1/1")?;
-    fixture.create("each", &["--replicas=3", "--replicas-max-per-node=1"], "3/3")?;
+    fixture.create(
+        "each",
+        &["--replicas=3", "--replicas-max-per-node=1"],
+        "3/3 (max 1 per node)",
+    )?;
     let drain = |timeout| {
         fixture
             .node(1)

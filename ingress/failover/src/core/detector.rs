@@ -13,7 +13,7 @@
 //! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too. A
 //! peer that does not respond to this node, but is not marked, is *unreachable*.
 
-pub mod calm;
+mod calm;
 pub mod observers;
 mod peer;
 mod queries;
@@ -37,6 +37,8 @@ const MAX_ACK_AGE: Duration = Duration::from_secs(3);
 /// If the detector is not called for longer than this, this node was stopped or starved of CPU. A peer is not
 /// suspected for being silent during such a gap.
 pub const STARVED_AFTER: Duration = Duration::from_millis(250);
+/// How long this node does not offer to relax (`detector/calm.rs`) after its start, an alarm or a suspicion.
+pub const UNREST: Duration = Duration::from_secs(10);
 /// This node counts as isolated when it has seen no peer for this long.
 const MAX_CONTACT_GAP: Duration = Duration::from_millis(1500);
 
@@ -100,7 +102,7 @@ impl FailureDetector {
             accused: BTreeMap::new(),
             unanswered: BTreeMap::new(),
             last_in_turn: self_index,
-            calm_at: now + calm::UNREST,
+            calm_at: now + UNREST,
             is_alarmed: false,
             has_new_alarm: false,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::seeds;
 use super::sim::{Sim, State, ms};
-use crate::core::detector::calm::UNREST;
+use crate::core::detector::UNREST;
 use crate::core::detector::observers::ring;
 
 const NODES: u32 = 12;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::peer::PeerState;
 use super::timeout::AdaptiveTimeout;
-use super::{FailureDetector, INTERVAL};
+use super::{FailureDetector, INTERVAL, UNREST};
 use crate::core::message::Envelope;
 
 /// A relaxed peer is probed in the first round after this pause.
@@ -24,8 +24,6 @@ const CHECK_TIME: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// Peers with a longer round-trip time never relax, because few queries would fit into a check.
 const MAX_RTT: Duration = Duration::from_millis(50);
-/// How long a node offers nothing after an alarm or a suspicion.
-pub const UNREST: Duration = Duration::from_secs(10);
 
 impl PeerState {
     /// Whether the peer may relax at some time.
