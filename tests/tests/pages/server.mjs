@@ -100,12 +100,20 @@ export class Manager {
     await this.resumed;
     response.writeHead(200, { "Content-Type": "text/event-stream" });
     this.streams.add(response);
-    const heartbeats = setInterval(() => this.isSilent || send(response, "heartbeat", { at: this.state.at }), 2000);
+    // A stream that opens during a silence gets its snapshot afterwards, as from a manager that was paused.
+    let isGreeted = false;
+    const beat = () => {
+      if (this.isSilent) return;
+      if (isGreeted) send(response, "heartbeat", { at: this.state.at });
+      else this.greet(response);
+      isGreeted = true;
+    };
+    const heartbeats = setInterval(beat, 2000);
     response.on("close", () => {
       clearInterval(heartbeats);
       this.streams.delete(response);
     });
-    if (!this.isSilent) this.greet(response);
+    beat();
   }
 
   /** Keeps what was asked, and does what can be seen of it. */
