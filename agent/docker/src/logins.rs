@@ -178,17 +178,10 @@ async fn run_helper(helper: &str, server: &str, is_unattended: bool) -> anyhow::
     command.arg("get").stdin(reader).stderr(Stdio::inherit());
     let output = match is_unattended {
         true => hook::output(&mut command).await,
-        false => {
-            async {
-                command
-                    .stdout(Stdio::piped())
-                    .kill_on_drop(true)
-                    .spawn()?
-                    .wait_with_output()
-                    .await
-            }
-            .await
-        }
+        false => match command.stdout(Stdio::piped()).kill_on_drop(true).spawn() {
+            Ok(helper) => helper.wait_with_output().await,
+            Err(error) => Err(error),
+        },
     };
     let output = output.with_context(|| format!("run {program}"))?;
     let text = String::from_utf8_lossy(&output.stdout);

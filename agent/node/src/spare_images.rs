@@ -159,10 +159,11 @@ async fn attempt(
             Outcome::Failed
         }
     });
-    if is_present && outcome != Outcome::Present {
-        Outcome::Unchecked
-    } else {
-        outcome
+    match outcome {
+        // A refused login is not repeated, because a registry may lock the account.
+        Outcome::Refused if is_present => Outcome::Present,
+        Outcome::Failed | Outcome::NoSpace if is_present => Outcome::Unchecked,
+        other => other,
     }
 }
 

@@ -137,6 +137,13 @@ fn restore(cluster: &Cluster, dir: &Path, saved: u64) -> Result<()> {
     )?;
     refusal(host, &format!("{restore}/key --lost node9"), "has no node node9")?;
     refusal(host, &format!("{restore}/key"), "nothing was changed")?;
+    let check = format!("{restore}/key --check");
+    ensure!(!skep(host, &check)?.contains("another key"));
+    let other_key = dir.join("repository/swarm/0");
+    fs::create_dir(&other_key)?;
+    fs::write(other_key.join("skep-20980101-000000.backup"), "newer")?;
+    ensure!(skep(host, &check)?.contains("another key"));
+    fs::remove_dir_all(other_key)?;
     // A worker could have written this file.
     let backups = fs::read_dir(dir.join("repository/swarm"))?
         .next()
