@@ -29,7 +29,7 @@ pub async fn run(path: &Path, arguments: &[&str]) -> io::Result<Output> {
 /// Like [`run`], for a prepared command. The program cannot read the terminal.
 ///
 /// # Errors
-/// The same as for [`run`].
+/// Fails if the program cannot be started, or its output cannot be read.
 pub async fn output(command: &mut Command) -> io::Result<Output> {
     let child = command.stdout(Stdio::piped()).process_group(0).spawn()?;
     let mut group = ProcessGroup(child.id());

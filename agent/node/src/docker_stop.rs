@@ -89,7 +89,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 /// `skep stop-survivors`: does the work of [`run`] if `docker.service` is stopped after a crash or a failed start.
 ///
 /// # Errors
-/// The same as for [`run`].
+/// systemd cannot be queried, or a container may still run.
 pub async fn stop_survivors(options: &Options) -> anyhow::Result<()> {
     let is_stop = systemd::has_job(SURVIVORS_UNIT, "stop").await? && !restart_lock::is_held()?;
     if !is_stop || Marker::current() == Marker::Unmanaged || dockerd_unit::dockerd_pid().await?.is_some() {

@@ -133,7 +133,7 @@ pub fn assignments(state: &ClusterState) -> BTreeMap<NodeId, Assignments> {
             } else {
                 service.user_version
             };
-            // Of several services with one image, the one that was deployed last has the newest login.
+            // If services share a tag, the last deployment decides the login and the revision.
             if spares
                 .spare_images
                 .get(image)

@@ -21,7 +21,7 @@ pub const RELAY_UNIT: &str = "skep-docker.socket";
 /// Moves the Engine's socket and starts the relay. `opens_own` is true if dockerd does not use systemd's socket
 /// activation yet.
 pub async fn move_engine_socket(marker: Marker, restart: &Restart, opens_own: bool) -> anyhow::Result<()> {
-    let before = fs::read_to_string(DROP_IN).unwrap_or_default();
+    let before = read(DROP_IN)?;
     let settings = &settings_file().await?;
     let planned = if opens_own {
         listen_addresses::plan_socket_activation(settings)?
@@ -54,7 +54,7 @@ pub async fn restore_engine_socket(restart: &Restart, has_turned_on: bool) -> an
     if is_taken() {
         fs::rename(DROP_IN, RELEASED_DROP_IN).with_context(|| format!("rename {DROP_IN}"))?;
     }
-    let drop_in = fs::read_to_string(RELEASED_DROP_IN).unwrap_or_default();
+    let drop_in = read(RELEASED_DROP_IN)?;
     listen_addresses::restore(&settings_file().await?, &drop_in)?;
     let relay = ["disable", "--now", RELAY_UNIT, "skep-docker.service"];
     restart.run(&relay).await?;
@@ -67,6 +67,11 @@ pub async fn restore_engine_socket(restart: &Restart, has_turned_on: bool) -> an
     // Fails harmlessly if the directory has other drop-ins.
     drop(Path::new(DROP_IN).parent().map(fs::remove_dir));
     Ok(())
+}
+
+/// A missing drop-in counts as empty. An unreadable one is an error, because its comments say what to undo.
+fn read(path: &str) -> anyhow::Result<String> {
+    default_if_not_found(fs::read_to_string(path)).with_context(|| format!("read {path}"))
 }
 
 fn remove(path: Option<&Path>, remove_fn: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {

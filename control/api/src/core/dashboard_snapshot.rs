@@ -210,7 +210,7 @@ fn service(
         update: service
             .update_status
             .as_ref()
-            // Nothing ends the update of a cron job, whose next run simply has the new spec.
+            // A cron job's update status never completes, so it is hidden. The next run uses the new spec.
             .filter(|_| service.cron.is_none())
             .map(|status| update_progress(state, service, status, tasks)),
         ports: ports.collect(),
