@@ -87,8 +87,9 @@ impl<'a> Slot<'a> {
             let last = self
                 .last()
                 .filter(|task| !(should_run(task) && is_finished_worker(task)));
-            let has_reason =
-                |task: &Task| task.status.state == TaskState::Shutdown && !task.status.err.is_empty();
+            let has_reason = |task: &Task| {
+                task.status.state == TaskState::Shutdown && !task.status.err.is_empty() || stays_stopped(task)
+            };
             return last.filter(|task| ends.contains(&task.status.state()) || has_reason(task));
         };
         if !live.status.err.is_empty() && !self.waits_normally(state, live, now) {
@@ -140,6 +141,12 @@ impl<'a> Slot<'a> {
     }
 }
 
+/// Whether the managers have stopped the task, as in a drain, and its restart condition allows no other.
+fn stays_stopped(task: &Task) -> bool {
+    let restart = task.spec.restart.as_ref().map(RestartPolicy::condition);
+    task.status.state == TaskState::Shutdown && restart == Some(RestartCondition::None)
+}
+
 /// The time by which the task should run. A task that waits for its health check also gets the check's start
 /// period, and gets all of it even after a slow pull of its image. The restart delay does not count.
 pub fn start_deadline(task: &Task) -> Timestamp {
@@ -164,6 +171,7 @@ pub fn cause(task: &Task) -> String {
     let error = public_error(task);
     let cause = match error.as_str() {
         "" if task.status.state() == TaskState::Complete => "its last task exited with code 0",
+        "" if stays_stopped(task) => "its last task was stopped, and its restart condition is none",
         "" => "its last task failed",
         error => error,
     };
@@ -188,6 +196,13 @@ pub fn advice(service: &str, task: Option<&Task>) -> Advice {
             "if the server does not exit by itself but was stopped, restart it after every exit",
             "its restart condition",
             format!("docker service update --detach --restart-condition any {service}"),
+        );
+    }
+    if task.is_some_and(stays_stopped) {
+        return Advice::new("see where it ran", list_tasks(service)).or_last_resort(
+            "if it should run again, start it",
+            "a restart of its other tasks",
+            format!("docker service update --detach --force {service}"),
         );
     }
     let started = task.filter(|task| task.status.reason != ErrorReason::StartFailed);

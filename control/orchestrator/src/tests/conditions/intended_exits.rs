@@ -124,3 +124,48 @@ fn an_update_that_a_successful_task_has_paused_names_the_failure_action() {
         );
     }
 }
+
+#[test]
+fn a_drained_task_that_nothing_replaces_is_reported_at_once() {
+    let stopped = "its last task was stopped, and its restart condition is none";
+    for (mode, text) in [
+        ("--replicas 1", "service once runs 0 of 1 tasks"),
+        ("--job 1/1", "job once failed"),
+    ] {
+        let mut swarm = Swarm::new();
+        swarm.run(&format!("service create once {mode} --restart none;settle"));
+        swarm.run("node drain m1;node drain n1;settle;node active n1;settle");
+        assert_eq!(swarm.texts(), [format!("{text}: {stopped}")]);
+        swarm.run("service update once --env A=1;settle");
+        assert_eq!(swarm.texts(), [""; 0], "{mode}");
+    }
+}
+
+#[test]
+fn routine_stops_of_tasks_without_restarts_are_quiet() {
+    for (mode, change) in [
+        ("--replicas 2", "service update once --env A=1"),
+        (
+            "--replicas 2 --order start-first",
+            "service update once --env A=1",
+        ),
+        ("--replicas 2", "service update once --replicas 1"),
+        ("--replicas 2", "service update once --replicas 0"),
+        ("--global", "service update once --env A=1"),
+        ("--global", "node drain n1"),
+        ("--global-job", "node drain n1"),
+        ("--job 2/2", "service update once --env A=1"),
+        ("--replicas 1 --cron 0_0_1_1_*", "service run once replace"),
+    ] {
+        let mut swarm = Swarm::new();
+        swarm.run(&format!("service create once {mode} --restart none;settle"));
+        if mode.contains("--cron") {
+            swarm.run("service run once;settle");
+        }
+        swarm.run(change);
+        for step in ["step", "obey"].repeat(12) {
+            swarm.run(step);
+            assert_eq!(swarm.texts(), [""; 0], "{mode}: {change}");
+        }
+    }
+}
