@@ -87,7 +87,7 @@ fn restored_finding(state: &ClusterState, record: &VolumeRecord, now: Timestamp)
     let is_recent = record.is_established && now - record.since < RESTORE_NOTICE_PERIOD;
     let backup = record.restored.as_ref().filter(|_| is_recent)?;
     let text = format!(
-        "volume {} was restored on {} from backup {}, which was {} old. Later writes are lost",
+        "volume {} on {} was restored from backup {}, which was {} old. Later writes are lost",
         record.name,
         record.hostname,
         backup.short_id(),

@@ -109,7 +109,7 @@ fn missing_volumes_are_restored_on_demand_and_reported() {
     assert!(
         faults(&world)
             .concat()
-            .contains("volume data was restored on n1 from backup b1")
+            .contains("volume data on n1 was restored from backup b1")
     );
     assert_eq!(choose(&mut world, "data", Choice::Node("n1".to_string())), None);
     assert_eq!(faults(&world), [""; 0]);

@@ -261,7 +261,7 @@ impl Fixture {
         home.kill()?;
         docker(self.manager(), &format!("node rm --force {}", home.name()))?;
         let node = self.wait_for_data("moved")?.name();
-        let restored = format!("volume two was restored on {node}");
+        let restored = format!("volume two on {node} was restored");
         let choose = || skep(self.manager(), &format!("volume choose one node:{node} --yes")).map(drop);
         check_fault_among_others(self.manager(), &restored, Repair::By(&choose))?;
         ensure!(!status(self.manager())?.contains("was restored"));
