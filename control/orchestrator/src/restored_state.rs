@@ -15,9 +15,12 @@ use crate::snapshot::SnapshotError;
 use crate::state::ClusterState;
 use crate::trusted_roots;
 
-/// The number of indexes that the restored Raft log skips. Nodes and clients may have seen indexes that were
+/// The least number of indexes that the restored Raft log skips. Nodes and clients may have seen indexes that were
 /// written after the backup, and no index or object version may be used twice.
 const INDEX_GAP: u64 = 1_000_000_000;
+/// The log skips one more index for each such period of the backup's age. Two restores of one backup, such as a
+/// rehearsal and the real one, thus give their volumes different generations.
+const INDEX_PERIOD: Nanos = SECOND / 1000;
 
 #[derive(Clone, Debug)]
 pub struct Host {
@@ -54,7 +57,8 @@ pub fn take_over(
     };
     // `apply` refuses this command only if the swarm or the node is missing. The next statement checks for
     // both cases.
-    state.apply(state.index + INDEX_GAP, &command);
+    let periods = now.saturating_sub(backup.created_at).max(0) / INDEX_PERIOD;
+    state.apply(state.index + INDEX_GAP + periods.unsigned_abs(), &command);
     let (Some(cluster), Some(node)) = (&mut state.cluster, state.nodes.get_mut(&backup.node_id)) else {
         return Err(BackupError::NoManager);
     };
@@ -120,7 +124,9 @@ pub fn give_up(
         state.volume_replications.remove(&id);
     }
     let volumes = state.volumes.values();
-    let on_lost_nodes = volumes.filter(|record| losses.nodes.contains(&record.node_id));
+    let on_lost_nodes = volumes.filter(|record| {
+        losses.nodes.contains(&record.node_id) || has_no_node(state, record) && record.backup.is_some()
+    });
     let (copied, lost): (Vec<_>, Vec<_>) = on_lost_nodes
         .cloned()
         .partition(|record| has_standby(state, record, losses));
@@ -149,6 +155,11 @@ pub fn give_up(
         state.volumes.insert(record.id.clone(), record);
     }
     Ok(())
+}
+
+/// Whether a slot still uses the volume, although its node was given up before the backup.
+pub fn has_no_node(state: &ClusterState, record: &VolumeRecord) -> bool {
+    !record.users.is_empty() && state.nodes.get(&record.node_id).is_none_or(|node| node.has_left)
 }
 
 /// Whether a node that is not lost may have a standby copy of the volume.

@@ -8,7 +8,7 @@ use super::volume_records::scan;
 use super::world::{World, node};
 use crate::backup_file::{Backup, KEY_SECRET};
 use crate::conditions::{Evidence, evaluate, issues};
-use crate::restored_state::{Host, give_up, take_over};
+use crate::restored_state::{Host, give_up, has_no_node, take_over};
 use crate::swarm_backup::{Status, fingerprint};
 
 /// Confirms the backup key, and records an upload.
@@ -70,8 +70,17 @@ fn a_restart_or_an_upload_is_no_change() {
 
 /// Restores the swarm as the node `manager`, which then reports an empty disk.
 fn restore(world: &mut World, manager: &str, losses: &Losses) {
+    take_over_after(world, manager, 0);
+    give_up(&mut world.state, &manager.into(), losses, world.now).unwrap();
+    world.set_state(manager, NodeState::Ready);
+    scan(world, manager, &[], Vec::new());
+    world.now += 60 * SECOND;
+    world.plan();
+}
+
+fn take_over_after(world: &mut World, manager: &str, age: Nanos) {
     let backup = Backup {
-        created_at: world.now,
+        created_at: world.now - age,
         node_id: manager.into(),
         state: world.state.clone(),
     };
@@ -83,11 +92,6 @@ fn restore(world: &mut World, manager: &str, losses: &Losses) {
         max_level: feature_level::LATEST,
     };
     world.state = take_over(backup, &host, vec![1; 32], vec![2; 32], world.now).unwrap();
-    give_up(&mut world.state, &manager.into(), losses, world.now).unwrap();
-    world.set_state(manager, NodeState::Ready);
-    scan(world, manager, &[], Vec::new());
-    world.now += 60 * SECOND;
-    world.plan();
 }
 
 fn losses(world: &World, nodes: &[&str], generation: impl Fn(u64) -> u64) -> Losses {
@@ -138,6 +142,38 @@ fn the_volumes_of_lost_nodes_get_their_newest_backups() {
             assert_eq!(restored(&world, manager), [expected; 2], "{manager} {change}");
         }
     }
+}
+
+#[test]
+fn a_volume_that_waits_after_one_restore_gets_its_newest_backup_in_the_next() {
+    let mut world = saved();
+    let mut first = losses(&world, &["m1", "n1", "n2"], |generation| generation);
+    first.backups.clear();
+    take_over_after(&mut world, "n1", 0);
+    give_up(&mut world.state, &"n1".into(), &first, world.now).unwrap();
+    assert!(
+        world
+            .state
+            .volumes
+            .values()
+            .all(|one| has_no_node(&world.state, one))
+    );
+    let second = losses(&world, &["n1"], |generation| generation + 5);
+    restore(&mut world, "n1", &second);
+    assert_eq!(restored(&world, "n1"), ["newest"; 2]);
+}
+
+#[test]
+fn a_later_restore_of_a_backup_has_higher_indexes() {
+    let indexes = [-SECOND, 0, 60 * SECOND, 3600 * SECOND].map(|age| {
+        let mut world = saved();
+        take_over_after(&mut world, "n2", age);
+        world.state.index - saved().state.index
+    });
+    assert_eq!(
+        indexes,
+        [1_000_000_000, 1_000_000_000, 1_000_060_000, 1_003_600_000]
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Shows the nodes and volumes of a swarm's backup, and asks which nodes are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use prost::Message;
@@ -9,7 +10,7 @@ use skep_model::recovery_requests::Losses;
 use skep_model::shell::quote;
 use skep_model::{BackupRef, NodeId, VolumeRecord};
 use skep_orchestrator::backup_file::Backup;
-use skep_orchestrator::restored_state::{backup_to_restore, has_standby};
+use skep_orchestrator::restored_state::{backup_to_restore, has_no_node, has_standby};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::swarm_summary::members;
 use skep_orchestrator::volume_data::local_volumes;
@@ -57,20 +58,21 @@ pub async fn find_backups(state: &ClusterState, config: RepositoryConfig) -> any
 pub fn describe(backup: &Backup, losses: &Losses) -> String {
     let state = &backup.state;
     let mut rows = table(&["NODE", "ADDRESS", "VOLUME", "NEWEST BACKUP"]);
+    let outcome = |record: &Arc<VolumeRecord>| {
+        let group = VolumeGroup::for_volume(state, record);
+        let age = backup_to_restore(record, losses).map(|found| format!("{} old", since(found.at)));
+        let text = match age.filter(|_| group.uses_backups(record)) {
+            age if group.is_unpinned() || !group.uses_backups(record) => {
+                format!("{}; {EMPTY}", age.as_deref().unwrap_or("none"))
+            }
+            Some(age) => age,
+            None => "none; tasks wait".to_string(),
+        };
+        (record.name.clone(), text)
+    };
     for node in members(state) {
         let records = state.volumes.values().filter(|record| record.node_id == node.id);
-        let mut volumes = Vec::from_iter(records.map(|record| {
-            let group = VolumeGroup::for_volume(state, record);
-            let age = backup_to_restore(record, losses).map(|found| format!("{} old", since(found.at)));
-            let text = match age.filter(|_| group.uses_backups(record)) {
-                age if group.is_unpinned() || !group.uses_backups(record) => {
-                    format!("{}; {EMPTY}", age.as_deref().unwrap_or("none"))
-                }
-                Some(age) => age,
-                None => "none; tasks wait".to_string(),
-            };
-            (record.name.clone(), text)
-        }));
+        let mut volumes = Vec::from_iter(records.map(outcome));
         let pins = state.directory_pins.values().filter(|pin| pin.node_id == node.id);
         let unsaved = pins.filter(|pin| local_volumes::record(state, &node.id, &pin.directory).is_none());
         volumes.extend(unsaved.map(|pin| (pin.directory.clone(), format!("none; {EMPTY}"))));
@@ -79,6 +81,10 @@ pub fn describe(backup: &Backup, losses: &Losses) -> String {
         for (volume, age) in volumes {
             rows.add_row([node_name(node).to_string(), node.address.clone(), volume, age]);
         }
+    }
+    let waiting = state.volumes.values().filter(|record| has_no_node(state, record));
+    for (volume, age) in BTreeSet::from_iter(waiting.map(outcome)) {
+        rows.add_row(["(lost earlier)".to_string(), String::new(), volume, age]);
     }
     let is_locked = state
         .cluster
