@@ -14,6 +14,8 @@ const TAIL_LINES = 200;
 const SCROLL_END_MARGIN = 30;
 /** A resumed log begins this long before its newest line, because the lines of other nodes may have been late. */
 const RESUME_OVERLAP_S = 60;
+/** A followed log does not mark the end of its old lines, so it counts as empty after this time. */
+const LOAD_TIME_MS = 3000;
 const MAX_NAME_LENGTH = 24;
 /** The stream of the error with which a manager ends a log. */
 const ERROR_STREAM = 3;
@@ -28,6 +30,7 @@ export function Logs({ service, task }) {
   const [term, setTerm] = useState("");
   const [counts, count] = useState({ all: 0, found: 0 });
   const [isBehind, setBehind] = useState(false);
+  const [isLoading, setLoading] = useState(true);
   const lineFilter = useRef({ term: "", task });
   const follows = useRef(true);
   const toEnd = () => {
@@ -44,6 +47,10 @@ export function Logs({ service, task }) {
     if (follows.current) setBehind(false);
   };
   const error = useFollow(useMemo(() => follower(service.id, box, lineFilter, onAppend), [service.id]));
+  useEffect(() => {
+    const timer = setTimeout(() => setLoading(false), LOAD_TIME_MS);
+    return () => clearTimeout(timer);
+  }, [service.id]);
   useEffect(() => {
     const isOther = lineFilter.current.task !== task;
     lineFilter.current = { term: term.toLowerCase(), task };
@@ -63,7 +70,7 @@ export function Logs({ service, task }) {
     ${error && html`<p class="bad" role="alert">The log is interrupted: ${error}. Trying again …</p>`}
     <div class="lines" ref=${box} style=${{ "--name": `${maxNameLength}ch` }} onScroll=${scrolled} tabindex="0" role="log" aria-live="off" aria-label=${`Log of ${service.name}`}></div>
     ${isBehind && html`<button class="newest" onClick=${toEnd}>New lines ↓</button>`}
-    ${counts.all === 0 && !error && html`<p class="quiet">No line yet.</p>`}
+    ${counts.all === 0 && !error && html`<p class="quiet">${isLoading ? "Loading …" : "No line yet."}</p>`}
   </section>`;
 }
 

@@ -114,7 +114,12 @@ impl Table {
             }
             served.insert(&router.service);
             if router.state != State::Serves {
-                let error = format!("router {} is {}", router.spec.name, router.state);
+                let mut error = format!("router {} is {}", router.spec.name, router.state);
+                if let Err(invalid) = &router.spec.rule
+                    && invalid.0.contains('`')
+                {
+                    error = error.replace(&invalid.0, "its rule is invalid");
+                }
                 let error = without_values(&error, &router.spec.middlewares);
                 errors.entry(router.service.clone()).or_default().push(error);
             }

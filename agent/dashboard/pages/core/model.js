@@ -92,7 +92,7 @@ function cellsOf(key, tasks, state) {
   const [first, ...others] = tasks;
   const cells = [];
   const appearance = appearanceOf(first, state);
-  const name = nameOf(first, state);
+  const { name } = first;
   // Comparing names takes much longer.
   const slot = Number(name.slice(name.lastIndexOf(".") + 1)) || 0;
   if (appearance) cells.push({ key, name, slot, task: first, appearance, failure: appearance === "failed" ? first : lastFailure(others, state.at) });
@@ -100,12 +100,6 @@ function cellsOf(key, tasks, state) {
     if (appearanceOf(task, state) === "leaves") cells.push({ key: task.id, name, slot, task, appearance: "leaves", failure: null });
   }
   return cells;
-}
-
-/** Replaces the node id in the name of a global task with the node's name. */
-function nameOf(task, state) {
-  const isGlobal = task.node && task.name.endsWith(`.${task.node}`);
-  return isGlobal ? task.name.slice(0, -task.node.length) + state.nodes[task.node]?.name : task.name;
 }
 
 /** Returns `null` for a task that has ended or was cancelled, and is not shown. */

@@ -293,9 +293,9 @@ fn visible_tasks(state: &ClusterState) -> Vec<&Arc<Task>> {
 }
 
 fn task(state: &ClusterState, task: &Task) -> dashboard_events::Task {
-    let suffix = match (task.slot, state.nodes.get(&task.node_id)) {
-        (0, Some(node)) => node_name(node).to_string(),
-        (slot, _) => slot.to_string(),
+    let suffix = match slot_key_of(task) {
+        SlotKey::Node(id) => state.name_of_node(id).to_string(),
+        SlotKey::Slot(slot) => slot.to_string(),
     };
     dashboard_events::Task {
         name: format!("{}.{suffix}", task.service.name),
