@@ -1,6 +1,6 @@
 //! Runs the manual's `cargo install` from a git URL, for `tests/tests/machines/cargo_install.rs`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
@@ -29,6 +29,8 @@ pub fn programs() -> Result<Option<PathBuf>> {
         .arg(&clone);
     command::run(&mut git, Duration::from_secs(60))?.ok()?;
     let root = std::path::absolute(target_dir().join("cargo-install"))?;
+    // Cargo takes the crates of a git checkout as fresh, even if it has built them from another commit.
+    remove_entries(&root.join("target/debug/build"), "skep")?;
     let url = format!("file://{}", clone.display());
     let mut cargo = step::cargo(&["install", "--locked", "--debug", "--force", "--git", &url, "skep"]);
     cargo.args(build_agent::COMPANIONS).current_dir(&scratch);
@@ -44,12 +46,18 @@ pub fn programs() -> Result<Option<PathBuf>> {
 
 fn remove_cargos_clones() -> Result<()> {
     let home = PathBuf::from(env::var_os("CARGO_HOME").context("cargo sets CARGO_HOME")?);
-    for directory in ["git/db", "git/checkouts"].map(|name| home.join(name)) {
-        for entry in fs::read_dir(&directory).with_context(|| format!("list {}", directory.display()))? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(NAME) {
-                fs::remove_dir_all(entry.path())?;
-            }
+    remove_entries(&home.join("git/db"), NAME)?;
+    remove_entries(&home.join("git/checkouts"), NAME)
+}
+
+fn remove_entries(directory: &Path, prefix: &str) -> Result<()> {
+    if !directory.exists() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(prefix) {
+            fs::remove_dir_all(entry.path())?;
         }
     }
     Ok(())
