@@ -8,18 +8,13 @@ use skep_manager::{Clock, Identity, Manager};
 use skep_model::NodeId;
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_network::Network;
-use tokio::sync::{Mutex, watch};
-use tokio::time::Instant;
-
-/// The Docker Engine's data directory, and the time when the Engine reported it.
-pub type DataRoot = Arc<Mutex<Option<(Instant, PathBuf)>>>;
+use tokio::sync::watch;
 
 /// The data sources that exist whether or not the node is in a swarm.
 #[derive(Clone)]
 pub struct HostContext {
     pub state_dir: PathBuf,
     pub engine: Engine,
-    pub data_root: DataRoot,
     pub clock: Clock,
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use skep_acme::core::domain_sets::routing_table;
 use skep_acme::core::inventory::{Inventory, Order, ParseCache, read_inventory};
 use skep_acme::core::names::title;
-use skep_common::blocking::blocking;
 use skep_common::timer_grid;
 use skep_manager::Manager;
 use skep_model::api::advice::Advice;
@@ -72,15 +71,7 @@ pub fn gather_evidence(
 /// Measures this node's disks periodically, and reports the one that is nearly full. Never returns.
 pub async fn watch_disks(host_context: HostContext, report: impl Fn(Option<FullDisk>)) {
     loop {
-        // The node refreshes the Engine's info anyway, and each request makes the Engine start two processes.
-        let measured = match host_context.engine.data_root() {
-            Some(data_root) => {
-                let dirs = [host_context.state_dir.clone(), data_root];
-                blocking(move || crate::stats::io::disk_usage(&dirs)).await
-            }
-            None => disks(&host_context).await,
-        };
-        report(fullest_disk(&measured));
+        report(fullest_disk(&disks(&host_context).await));
         timer_grid::sleep(DISK_POLL_INTERVAL).await;
     }
 }

@@ -13,4 +13,4 @@ pub mod metrics;
 mod shell_tests;
 pub mod stats;
 
-pub use data_sources::{DataRoot, HostContext, NodeContext};
+pub use data_sources::{HostContext, NodeContext};

@@ -27,7 +27,6 @@ use skep_host::options::Options;
 use skep_manager::{Clock, Identity, UnlockKey};
 use skep_migrate_common::port_forwarding;
 use skep_model::NodeId;
-use skep_monitoring::DataRoot;
 use skep_network::io::kept_sockets;
 use skep_network::{remove_driver_socket, serve_driver};
 use tokio::net::UnixListener;
@@ -97,7 +96,6 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         memory,
         socket: options.socket.clone(),
         engine: Engine::new(docker_socket.clone()).for_agent(&options.state_dir),
-        data_root: DataRoot::default(),
         reverse_tunnels,
         gateway: GatewayFiles::new(&options.state_dir, &options.run_dir),
         driver: driver.clone(),

@@ -18,7 +18,7 @@ use skep_model::api::setting::Setting;
 use skep_model::desired_state::{DesiredState, Statuses};
 use skep_model::docker_socket::Sockets;
 use skep_model::{ClusterId, Managers, NodeDescription, NodeId};
-use skep_monitoring::{DataRoot, HostContext};
+use skep_monitoring::HostContext;
 use skep_network::{Driver, Network, NetworkCleanup};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -39,7 +39,6 @@ pub struct AgentContext {
     /// Skep's API socket.
     pub socket: PathBuf,
     pub engine: Engine,
-    pub data_root: DataRoot,
     /// Reverse tunnel connections from managers to this node's API.
     pub reverse_tunnels: mpsc::Sender<InboundTunnel>,
     /// The files that the gateway's container mounts.
@@ -79,7 +78,6 @@ impl AgentContext {
         HostContext {
             state_dir: self.state_dir.clone(),
             engine: self.engine.clone(),
-            data_root: self.data_root.clone(),
             clock: self.clock.clone(),
         }
     }

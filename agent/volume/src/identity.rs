@@ -16,7 +16,6 @@ pub mod prepare;
 pub mod removal;
 mod seen_volumes;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -30,7 +29,7 @@ use skep_model::{
     VolumeSource, VolumeState, VolumeStatus,
 };
 use skep_orchestrator::volume_data::records::verify_on_node::{self, Step};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use self::seen_volumes::SeenVolumes;
@@ -64,7 +63,6 @@ pub async fn run(context: NodeContext) {
     let node = Node {
         store: Store::new(&context),
         context,
-        data_root: OnceCell::new(),
         seen: Mutex::default(),
     };
     tokio::select! {
@@ -182,16 +180,10 @@ async fn report(
 struct Node {
     store: Store,
     context: NodeContext,
-    data_root: OnceCell<PathBuf>,
     seen: Mutex<SeenVolumes>,
 }
 
 impl Node {
-    async fn data_root(&self) -> Result<PathBuf, VolumeError> {
-        let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
-        Ok(self.data_root.get_or_try_init(query_engine).await?.clone())
-    }
-
     /// Returns the volume's state. If a move or a restore has installed the volume's data, also writes the
     /// marker file that identifies the data. Starting a task would write the marker too, but there may be no
     /// task to start.
@@ -269,7 +261,7 @@ impl Host for Node {
                 state: self.state(assignment).await?.into(),
             });
         }
-        let data_root = self.data_root().await?;
+        let data_root = self.store.engine.known_data_root().await?;
         let last_seen = LastSeen::new(&self.store.state_dir);
         if let Err(error) = in_place(|| last_seen.prune(&data_root, assignments.volumes.keys())) {
             tracing::warn!(error = %chain(&error), "cannot forget removed volumes");
@@ -314,7 +306,7 @@ impl names::NameReporter for Node {
     }
 
     async fn report_names(&self) -> Result<(), VolumeError> {
-        let data_root = self.data_root().await?;
+        let data_root = self.store.engine.known_data_root().await?;
         let report = ReportVolumes {
             names: blocking(move || names::list(&data_root)).await?,
             kind: VolumeReportKind::Names.into(),

@@ -213,7 +213,6 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
         memory: 1 << 32,
         socket,
         engine: skep_docker::engine::Engine::new(engine_socket.clone()),
-        data_root: Arc::default(),
         reverse_tunnels: visits,
         gateway: GatewayFiles::new(&state_dir, &run_dir),
         driver: Driver::open(&state_dir, &run_dir).await.unwrap(),

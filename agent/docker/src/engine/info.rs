@@ -109,6 +109,15 @@ impl Engine {
         })
     }
 
+    /// Returns [`Engine::data_root`], and queries the Engine only if that is unknown. Each query makes the Engine
+    /// start two processes, and the agent repeats it anyway when the Engine restarts.
+    pub async fn known_data_root(&self) -> Result<PathBuf, EngineError> {
+        match self.data_root() {
+            Some(data_root) => Ok(data_root),
+            None => Ok(self.info().await?.data_root),
+        }
+    }
+
     /// Checks that Skep works with the Engine's release.
     ///
     /// # Errors

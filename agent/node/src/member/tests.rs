@@ -30,7 +30,6 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         memory: 1 << 30,
         socket: run_dir.join("skep.sock"),
         engine: Engine::new(run_dir.join("engine.sock")),
-        data_root: Arc::default(),
         reverse_tunnels: mpsc::channel(1).0,
         gateway: GatewayFiles::new(directory, &run_dir),
         driver: Driver::open(directory, &run_dir).await.unwrap(),

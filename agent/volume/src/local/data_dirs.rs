@@ -113,8 +113,7 @@ impl Store {
         }
     }
 
-    pub async fn engine_snapshot(&self) -> Result<EngineSnapshot, VolumeError> {
-        let data_root = self.engine.info().await?.data_root;
+    pub async fn engine_snapshot(&self, data_root: PathBuf) -> Result<EngineSnapshot, VolumeError> {
         let mut standalone = self.engine.mount_users().await?;
         standalone.retain(|user| !user.is_task);
         Ok(EngineSnapshot {
@@ -187,7 +186,7 @@ impl Store {
         let Some(found) = self.find(volume).await? else {
             return Ok(None);
         };
-        let snapshot = self.engine_snapshot().await?;
+        let snapshot = self.engine_snapshot(self.engine.info().await?.data_root).await?;
         match self.failed_precondition(volume, &found, &snapshot).await? {
             Some(reason) => Err(VolumeError::permanent(format!("{volume} {reason}"))),
             None => Ok(Some(found)),

@@ -32,7 +32,8 @@ pub async fn respond(store: &Store, names: &str) -> InventoryResponse {
 async fn collect_inventory(store: &Store, names: &str) -> Result<Inventory, VolumeError> {
     let mut inventory = Inventory::default();
     let mut present = Vec::new();
-    let snapshot = store.engine_snapshot().await?;
+    let data_root = store.engine.known_data_root().await?;
+    let snapshot = store.engine_snapshot(data_root).await?;
     let new_volumes = snapshot.data_root.join("volumes");
     for name in names.split(',') {
         if name == ALL_VOLUMES {
