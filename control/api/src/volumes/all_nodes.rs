@@ -1,6 +1,7 @@
 //! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Queries the Docker Engine of each node,
 //! with a timeout. `docker volume` covers only one node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use skep_model::shell::quote;
 use skep_model::volume_inventory::{ALL_VOLUMES, Inventory};
 use skep_model::{Change, ForgetVolume, Node, NodeId, NodeState};
 use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::swarm_summary::members;
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::failover;
 use tokio::time::{sleep, timeout};
@@ -55,22 +57,34 @@ pub(crate) struct NodeClient<'a> {
 
 impl<'a> NodeClient<'a> {
     async fn list(&self) -> ApiResult {
-        let (responses, unreachable) = self.get_from_all("/volumes").await;
-        let measured = responses.iter().map(|(node, response)| async move {
+        let mut ready = Vec::from_iter(members(self.state));
+        ready.retain(|node| node.state() == NodeState::Ready);
+        let measured = Vec::from_iter(ready.into_iter().map(|node| self.measure(node)));
+        let measured = stream::iter(measured).buffer_unordered(MAX_CONCURRENT_REQUESTS);
+        let measured = measured.collect::<BTreeMap<_, _>>();
+        let ((responses, unreachable), mut measured) = tokio::join!(self.get_from_all("/volumes"), measured);
+        let mut rows = Vec::new();
+        for (node, response) in responses {
             let users = VolumeUsers::on_node(self.state, &node.id);
-            // If the node cannot measure its volumes, they are listed without sizes.
-            let inventory = self.full_inventory(node, &users).await.ok();
-            volume_rows::rows(self.state, node, &users, response, inventory.as_ref())
-        });
-        let measured: Vec<_> = measured.collect();
-        let rows = stream::iter(measured)
-            .buffered(MAX_CONCURRENT_REQUESTS)
-            .concat()
-            .await;
+            let inventory = measured.remove(&node.id).flatten();
+            rows.extend(volume_rows::rows(
+                self.state,
+                node,
+                &users,
+                &response,
+                inventory.as_ref(),
+            ));
+        }
         ok(&VolumeList {
             volumes: rows,
             unreachable,
         })
+    }
+
+    /// If the node cannot measure its volumes, they are listed without sizes.
+    async fn measure(&self, node: &Node) -> (NodeId, Option<Inventory>) {
+        let users = VolumeUsers::on_node(self.state, &node.id);
+        (node.id.clone(), self.full_inventory(node, &users).await.ok())
     }
 
     /// Fetches the inventory of all Docker volumes on the node. The inventory also covers host directories
@@ -225,15 +239,15 @@ impl<'a> NodeClient<'a> {
     /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the
     /// nodes that did not respond. A response counts only if it is a JSON object.
     pub async fn get_from_all(&self, path: &str) -> Responses<'a> {
-        let nodes = self.state.nodes.values().map(|node| &**node);
-        let members = nodes.filter(|node| !node.has_left);
-        let requests = members.map(|node| async move {
-            let response = match node.state() {
-                NodeState::Ready => self.request(node, Method::GET, path).await.ok(),
-                _ => None,
-            };
-            (node, response)
-        });
+        let requests = Vec::from_iter(members(self.state))
+            .into_iter()
+            .map(|node| async move {
+                let response = match node.state() {
+                    NodeState::Ready => self.request(node, Method::GET, path).await.ok(),
+                    _ => None,
+                };
+                (node, response)
+            });
         let requests: Vec<_> = requests.collect();
         let mut responses: Vec<_> = stream::iter(requests)
             .buffer_unordered(MAX_CONCURRENT_REQUESTS)
