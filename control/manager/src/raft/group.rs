@@ -24,7 +24,7 @@ use super::quorum::{acked_members, is_quorum, keeps_quorum};
 use super::state_machine::Raft;
 use super::store::{GroupError, StoreOptions};
 use super::thread::RaftThread;
-use super::timing::{HEARTBEAT_INTERVAL, KEEP_ENTRIES, LEASE};
+use super::timing::{HEARTBEAT_INTERVAL, KEEP_ENTRIES, LEASE, LEASE_CHECK_INTERVAL};
 use super::types::*;
 use crate::clock::{Clock, SwarmClock};
 use crate::rpc::wire::StateHash;
@@ -397,7 +397,7 @@ impl Group {
     pub async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         let mut quorum_seen_at = Instant::now();
-        let mut pause = HEARTBEAT_INTERVAL;
+        let mut pause = LEASE_CHECK_INTERVAL;
         loop {
             let current = self.current_leader();
             if current.is_some() {
@@ -411,12 +411,12 @@ impl Group {
             self.peers.set_lacks_quorum(quorum_seen_at.elapsed() > LEASE);
             pause = match tokio::time::timeout(pause, metrics.changed()).await {
                 // Each heartbeat changes the metrics, so this timer expires only once heartbeats are missing.
-                Ok(Ok(())) => 2 * HEARTBEAT_INTERVAL,
+                Ok(Ok(())) => HEARTBEAT_INTERVAL + LEASE_CHECK_INTERVAL,
                 Ok(Err(_)) => {
                     self.leader.send_replace(None);
                     return;
                 }
-                Err(_) => HEARTBEAT_INTERVAL,
+                Err(_) => LEASE_CHECK_INTERVAL,
             };
         }
     }
