@@ -70,6 +70,7 @@ impl NodeRequests {
                 query: query.to_string(),
                 address: self.own_address(),
                 manager_id: self.group.node_id().to_string(),
+                may_share: true,
             }),
         };
         let delivered = self.forward_to_node(|leader| {

@@ -25,6 +25,7 @@ use tonic::transport::Server;
 
 use super::admission::{ConnectionSlot, LimitedStream, MAX_UNAUTHENTICATED_BYTES};
 use super::authorization::{authorization_layer, unauthenticated};
+use super::node_limits::{CALL_WINDOW, CONNECTION_WINDOW};
 use super::{ServerState, relay};
 use crate::ca::Identity;
 use crate::rpc::byte_stream::ByteStream;
@@ -215,6 +216,8 @@ async fn serve_nodes(
         };
     }
     Server::builder()
+        .initial_stream_window_size(CALL_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(SESSION_TIMEOUT))
         .layer(authorization_layer(server_state.authorizer.clone()))

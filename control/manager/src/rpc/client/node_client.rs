@@ -2,10 +2,12 @@
 //! or become a manager. Other calls get an address for a standalone container, send a log, or open a
 //! connection to a container. Sets the timeouts, and returns the error "no manager responded".
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_model::*;
 use skep_orchestrator::volume::named_by_services;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -59,6 +61,8 @@ pub struct NodeClient {
     credentials: Credentials,
     dialer: Dialer,
     dial_permits: Semaphore,
+    /// The channels that carry logs, by the manager's address and id. Each closes with its last log.
+    log_channels: Mutex<BTreeMap<(String, String), Weak<Channel>>>,
 }
 
 impl NodeClient {
@@ -67,6 +71,7 @@ impl NodeClient {
             dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
             credentials,
             dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
+            log_channels: Mutex::default(),
         }
     }
 
@@ -251,7 +256,8 @@ impl NodeClient {
         chunks: mpsc::Receiver<LogChunk>,
     ) -> Result<(), ClientError> {
         let unreachable = |last: String| ClientError::Unreachable { last };
-        let mut client = LogsClient::new(self.manager_channel(&request.address, &request.manager_id)?);
+        let channel = self.log_channel(request)?;
+        let mut client = LogsClient::new(Channel::clone(&channel));
         let publishing = self.with_dial_permit(client.publish(ReceiverStream::new(chunks)));
         let failed = |status: Status| unreachable(format!("{}: {}", request.address, status.message()));
         let mut response = tokio::time::timeout(CALL_TIMEOUT, publishing)
@@ -262,6 +268,23 @@ impl NodeClient {
         // The manager sends no messages. It closes its stream when it needs no more data.
         while response.message().await.map_err(failed)?.is_some() {}
         Ok(())
+    }
+
+    /// A TLS handshake costs more than a short log, and `docker service logs` asks for all tasks at once.
+    fn log_channel(&self, request: &LogRequest) -> Result<Arc<Channel>, ClientError> {
+        let mut channels = self.log_channels.lock();
+        channels.retain(|_, channel| channel.strong_count() > 0);
+        let key = (request.address.clone(), request.manager_id.clone());
+        if let Some(channel) = channels
+            .get(&key)
+            .and_then(Weak::upgrade)
+            .filter(|_| request.may_share)
+        {
+            return Ok(channel);
+        }
+        let channel = Arc::new(self.manager_channel(&request.address, &request.manager_id)?);
+        channels.insert(key, Arc::downgrade(&channel));
+        Ok(channel)
     }
 
     /// Opens the reverse tunnel that a manager requested.

@@ -379,6 +379,53 @@ async fn logs_reach_a_manager_that_the_node_cannot_dial() {
 }
 
 #[skep_sim_kernel::test]
+async fn unread_logs_block_no_other_log_on_their_connection() {
+    let one = first_manager().await;
+    let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+    let joined = joined.unwrap();
+    let mut session = open_session(&joined.identity, joined.managers.addresses.clone());
+    next_assignments(&mut session).await;
+    let fault = Arc::new(Mutex::new(Fault::None));
+    let address = start_proxy(one.listen, fault.clone()).await;
+    let mut credentials = credentials(&joined.identity, Vec::new());
+    credentials.local_manager = Some((one.listen.to_string(), address));
+    let client = Arc::new(NodeClient::new(credentials));
+    let mut unread = Vec::new();
+    for _ in 0..4 {
+        let (sender, chunks) = mpsc::channel(1);
+        let node = async {
+            let request = loop {
+                if let SessionEvent::Log(request) = next(&mut session).await {
+                    break request;
+                }
+            };
+            let (id, client) = (request.id.clone(), client.clone());
+            let first = crate::LogChunk {
+                id,
+                ..Default::default()
+            };
+            sender.send(first).await.unwrap();
+            tokio::spawn(async move { client.publish_log(&request, chunks).await });
+        };
+        let log = one.running.manager.node_log(&joined.identity.node_id, "web", "");
+        let mut log = tokio::join!(log, node).0.unwrap();
+        *fault.lock() = Fault::NewConnectionsFail;
+        let chunk = || crate::LogChunk {
+            data: vec![7; 64 << 10],
+            ..Default::default()
+        };
+        while timeout(Duration::from_secs(1), sender.send(chunk()))
+            .await
+            .is_ok()
+        {}
+        assert_eq!(timeout(TIMEOUT, log.recv()).await, Ok(Some(Ok(chunk().data))));
+        unread.push((log, sender));
+    }
+    drop(unread);
+    stop_all([one]).await;
+}
+
+#[skep_sim_kernel::test]
 async fn a_node_waits_only_once_for_a_leader_that_drops_its_connections() {
     let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
