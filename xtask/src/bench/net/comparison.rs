@@ -216,6 +216,18 @@ pub const ALL: &[Comparison] = &[
         nic: Some(Nic::WithoutTunnelTso),
     },
     Comparison {
+        name: "work per CPU second, MTU 9000 without tunnel TSO",
+        workloads: &[one_thread::STREAM],
+        candidates: &[
+            candidate("Docker Swarm", |testbed| testbed.swarm()?.cross_node(UNENCRYPTED)),
+            candidate("Skep", Testbed::with_jumbo_frames),
+        ],
+        subject: "Skep",
+        reference: "Docker Swarm",
+        goals: &[],
+        nic: Some(Nic::WithoutTunnelTso),
+    },
+    Comparison {
         name: "work per CPU second, mesh",
         workloads: &[
             one_thread::REQUESTS,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Background;
 use skep_tests::flows::{FlowStream, is_watched};
+use skep_tests::network::configure;
 use skep_tests::{Cluster, ipvs, swarm, until};
 
 use super::nic::Nic;
@@ -82,6 +83,17 @@ impl Overlay {
         Ok(overlay)
     }
 
+    /// Starts Skep on a network with jumbo frames. Swarm needs no such nodes, because it assumes an MTU of 1500.
+    pub fn skep_with_jumbo_frames(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
+        let cluster = Cluster::builder("jumbo").nodes(2).agent(binary).build()?;
+        for node in &cluster.nodes {
+            let space = node.space()?;
+            configure(cluster.switch(), &[format!("link set {} mtu 9000", space.name())])?;
+            configure(&space, &["link set eth0 mtu 9000".to_string()])?;
+        }
+        Self::form_on(cluster, false, &[UNENCRYPTED], testbox)
+    }
+
     /// Starts Skep with direct paths. An idle path closes, so a little traffic runs in the background, until
     /// the second result is dropped.
     pub fn skep_direct(binary: PathBuf, testbox: &Testbox) -> Result<(Self, Background)> {
@@ -131,6 +143,15 @@ impl Overlay {
             Some(binary) => builder.agent(binary).build()?,
             None => builder.without_agent().build()?,
         };
+        Self::form_on(cluster, is_docker, networks, testbox)
+    }
+
+    fn form_on(
+        cluster: Cluster,
+        is_docker: bool,
+        networks: &'static [Network],
+        testbox: &Testbox,
+    ) -> Result<Self> {
         swarm::form_with_managers(&cluster, 1)?;
         for network in networks {
             let subnet = format!("{}0/24", network.prefix);

@@ -30,6 +30,7 @@ pub struct Testbed {
     swarm_mesh: OnceCell<NetworkPath>,
     skep_direct: OnceCell<(Overlay, Background)>,
     skep_with_rule: OnceCell<Overlay>,
+    skep_jumbo: OnceCell<Overlay>,
     pub skep: Overlay,
 }
 
@@ -73,6 +74,7 @@ impl Testbed {
             swarm_mesh: OnceCell::new(),
             skep_direct: OnceCell::new(),
             skep_with_rule: OnceCell::new(),
+            skep_jumbo: OnceCell::new(),
             skep,
         }
     }
@@ -145,6 +147,16 @@ impl Testbed {
         get_or_try_init(&self.skep_with_rule, what, start)?.published_remote()
     }
 
+    /// The path between the nodes of [`Overlay::skep_with_jumbo_frames`]. A smoke run starts no nodes for it.
+    pub fn with_jumbo_frames(&self) -> Result<NetworkPath> {
+        if self.is_smoke {
+            return self.skep.cross_node(UNENCRYPTED);
+        }
+        let what = "start two nodes of Skep with an MTU of 9000";
+        let start = || Overlay::skep_with_jumbo_frames(self.binary.clone(), &self.testbox);
+        get_or_try_init(&self.skep_jumbo, what, start)?.cross_node(UNENCRYPTED)
+    }
+
     /// The path through Swarm's routing mesh. Without IPVS, see [`Overlay::imitate_mesh`].
     pub fn swarm_mesh(&self) -> Result<NetworkPath> {
         let swarm = self.swarm()?;
@@ -162,12 +174,13 @@ impl Testbed {
         self.baseline
             .get()
             .map_or(Ok(()), |plain| plain.set_nic(nic, is_on))?;
-        self.swarm
-            .get()
-            .map_or(Ok(()), |swarm| swarm.set_nic(nic, is_on))?;
-        self.skep_direct
-            .get()
-            .map_or(Ok(()), |(direct, _)| direct.set_nic(nic, is_on))?;
+        let direct = self.skep_direct.get().map(|(direct, _)| direct);
+        for overlay in [self.swarm.get(), direct, self.skep_jumbo.get()]
+            .into_iter()
+            .flatten()
+        {
+            overlay.set_nic(nic, is_on)?;
+        }
         self.skep.set_nic(nic, is_on)
     }
 }
