@@ -10,6 +10,7 @@
 //! - [`firewall_remedy`]: the commands that open ports.
 //! - [`firewall_verdict`]: whether a firewall lets a packet pass.
 //! - [`iptables`], [`nft`]: parse a firewall's rules.
+//! - [`speed_hints`]: whether another MTU or direct paths would help.
 //! - [`report`]: the output.
 
 pub mod closed_mesh;
@@ -23,3 +24,4 @@ pub(crate) mod host;
 pub(crate) mod iptables;
 pub(crate) mod nft;
 pub mod report;
+pub(crate) mod speed_hints;

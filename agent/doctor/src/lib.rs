@@ -19,13 +19,14 @@ use skep_model::api::advice::Advice;
 use skep_model::api::agent_report::{AgentReport, MemberInfo};
 use skep_model::api::finding::{Finding, FindingId, Severity};
 use skep_network::core::constants::VXLAN_PORT;
+use skep_network::links::core::interfaces::Link;
 use skep_network::links::io::netlink::Links;
 use tokio::time::timeout;
 
 pub mod core;
 pub mod io;
 
-use self::core::{docker_rules, engine, firewall, host, report};
+use self::core::{docker_rules, engine, firewall, host, report, speed_hints};
 
 /// A check that takes longer than this prints a progress message.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
@@ -59,7 +60,7 @@ pub async fn run<D: Document>(
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can read the firewall and the state of this node: use sudo skep doctor");
     }
-    let (found, silenced) = run_checks(options).await?;
+    let (found, silenced, member) = run_checks(options).await?;
     let [mut found, silenced] = [found, silenced].map(|all| report::sort_and_filter(all, &options.ignore));
     report::replace_own_command(&mut found);
     let has_errors = found.iter().any(|finding| finding.severity == Severity::Error);
@@ -77,12 +78,31 @@ pub async fn run<D: Document>(
     }
     if matches!(options.format, Format::Table) {
         say!("{summary}");
+        if let Some(member) = member {
+            print_speed_hint(&member).await?;
+        }
     }
     Ok(())
 }
 
-/// Returns the findings that count, and those that are silenced.
-async fn run_checks(options: &Options) -> anyhow::Result<(Vec<Finding>, Vec<Finding>)> {
+/// The hint goes to stderr, because scripts may compare the result.
+async fn print_speed_hint(member: &MemberInfo) -> anyhow::Result<()> {
+    let Some(uplink) = uplink(Some(member)).await? else {
+        return Ok(());
+    };
+    match skep_host::io::firewall::run("ethtool", &["--show-features", &uplink.name]).await {
+        Ok(features) => {
+            if let Some(hint) = speed_hints::hint(member, &uplink, &features.unwrap_or_default()) {
+                say_error!("{hint}");
+            }
+        }
+        Err(error) => say_error!("the offloads of {} are unknown: {error:#}", uplink.name),
+    }
+    Ok(())
+}
+
+/// Returns the findings that count, those that are silenced, and the node's place in its swarm.
+async fn run_checks(options: &Options) -> anyhow::Result<(Vec<Finding>, Vec<Finding>, Option<MemberInfo>)> {
     let engine = Engine::new(docker_socket::engine_socket(options.docker_socket.as_deref()));
     let (agent_report, info) = tokio::join!(
         with_progress("the agent", fetch_agent_report(options.pre)),
@@ -126,6 +146,7 @@ async fn run_checks(options: &Options) -> anyhow::Result<(Vec<Finding>, Vec<Find
     Ok((
         [found, agent_report.findings].concat(),
         [silenced, agent_report.silenced].concat(),
+        agent_report.member,
     ))
 }
 
@@ -158,7 +179,7 @@ async fn firewall_facts(member: Option<&MemberInfo>, docker_runs: bool) -> anyho
             .collect(),
         saved: saved.unwrap_or_default(),
         ruleset: ruleset.unwrap_or_default(),
-        uplink: uplink(member).await?,
+        uplink: uplink(member).await?.map_or_default(|link| link.name),
         ports: required_ports(member),
         peers: member.map(|member| member.peers.clone()).unwrap_or_default(),
         docker_runs,
@@ -168,18 +189,17 @@ async fn firewall_facts(member: Option<&MemberInfo>, docker_runs: bool) -> anyho
 
 /// Returns the interface that has this node's address. Outside a swarm, returns the interface of the default
 /// route.
-async fn uplink(member: Option<&MemberInfo>) -> anyhow::Result<String> {
+async fn uplink(member: Option<&MemberInfo>) -> anyhow::Result<Option<Link>> {
     let address = match member {
         Some(member) => member.address,
         // A documentation address (TEST-NET-1), only for the route lookup. Nothing is sent.
         None => match system::source_address_for((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
             Ok(address) => address,
-            Err(_) => return Ok(String::new()),
+            Err(_) => return Ok(None),
         },
     };
     let snapshot = Links::open()?.snapshot().await?;
-    let link = snapshot.by_address(address);
-    Ok(link.map(|link| link.name.clone()).unwrap_or_default())
+    Ok(snapshot.by_address(address).cloned())
 }
 
 /// Returns the ports that must be open. A host that is not in a swarm is treated as a future manager.

@@ -133,7 +133,14 @@ fn a_healthy_node_has_no_findings(cluster: &Cluster) -> Result<()> {
     );
     let output = node.skep_output(&["doctor"])?;
     ensure!(
-        output.code == 0 && output.stdout.trim() == "nothing is wrong",
+        output.code == 0 && output.stdout.trim() == "nothing is wrong" && !output.stderr.contains("hint"),
+        "{output}"
+    );
+    sh(node, "ethtool --features eth0 tx-udp_tnl-segmentation off")?;
+    let output = node.skep_output(&["doctor"])?;
+    sh(node, "ethtool --features eth0 tx-udp_tnl-segmentation on")?;
+    ensure!(
+        output.code == 0 && output.stderr.contains("jumbo frames") && output.stderr.contains("direct paths"),
         "{output}"
     );
     let all = node.skep(&["status", "--all"])?;

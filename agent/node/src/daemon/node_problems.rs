@@ -316,7 +316,7 @@ fn program_findings() -> Vec<Finding> {
 /// Returns `None` until the managers have sent this node's swarm assignment.
 fn member_info(channels: &MemberChannels) -> Option<MemberInfo> {
     let desired = channels.desired.borrow().clone();
-    desired.assignments.swarm.as_ref()?;
+    let swarm = desired.assignments.swarm.as_ref()?;
     let peers = desired.assignments.peers.values();
     let others = peers.filter(|peer| peer.node_id != channels.node_id && peer.ready);
     let is_encrypted = tunnel::is_needed(&desired.assignments);
@@ -337,5 +337,6 @@ fn member_info(channels: &MemberChannels) -> Option<MemberInfo> {
         } else {
             Vec::new()
         },
+        has_direct_paths: swarm.direct_paths,
     })
 }

@@ -29,4 +29,6 @@ pub struct MemberInfo {
     pub data_path_port: u16,
     /// UDP ports of WireGuard that are in use.
     pub tunnel_ports: Vec<u16>,
+    #[serde(default)]
+    pub has_direct_paths: bool,
 }
