@@ -28,7 +28,7 @@ const MAX_MISSED_HEARTBEATS: u32 = 3;
 const LATE_AFTER_HEARTBEATS: u32 = 2;
 /// The interval between liveness checks grows by one [`TICK_INTERVAL`] for each group of this many nodes.
 /// This keeps the CPU cost of the checks constant as the swarm grows.
-const NODES_PER_TICK: usize = 625;
+const NODES_PER_TICK: usize = 250;
 
 /// Returns the node's new state, or `None` if it is unchanged. `reported` is the state that the node reports
 /// in its session.

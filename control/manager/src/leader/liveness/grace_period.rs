@@ -10,7 +10,7 @@ use skep_orchestrator::state::ClusterState;
 use tokio::time::Instant;
 
 /// The interval between liveness checks.
-pub const TICK_INTERVAL: Duration = Duration::from_millis(500);
+pub const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// If two liveness checks are further apart than this, the gap counts as a stall: this manager was starved of
 /// CPU time. A stall delays the nodes' heartbeats by the same amount.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
