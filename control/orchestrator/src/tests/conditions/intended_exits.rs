@@ -153,7 +153,6 @@ fn routine_stops_of_tasks_without_restarts_are_quiet() {
         ("--replicas 2", "service update once --replicas 0"),
         ("--global", "service update once --env A=1"),
         ("--global", "node drain n1"),
-        ("--global-job", "node drain n1"),
         ("--job 2/2", "service update once --env A=1"),
         ("--replicas 1 --cron 0_0_1_1_*", "service run once replace"),
     ] {

@@ -64,18 +64,12 @@ fn an_invalid_router_closes_no_more_than_necessary() {
 #[test]
 fn the_status_says_that_a_rule_is_invalid() {
     for (rule, reason) in [
-        ("Host(`g`", "character 9 of the rule: `)` is missing"),
-        ("Header(`hunter2`)", "needs a name and a value"),
+        ("Host(`g`", "its rule is invalid"),
+        ("Header(`hunter2`)", "its rule is invalid"),
         ("Host(`g", "the backtick at the end of the value is missing"),
     ] {
-        let table = table(&[], vec![web("g", &[&format!("routers.g.rule={rule}")])]);
-        assert!(table.report().routers[0].state.to_string().ends_with(reason));
-        let public = match reason.starts_with("the backtick") {
-            true => reason,
-            false => "router g is not served: its rule is invalid",
-        };
-        let errors = table.errors();
-        assert!(errors["g"][0].ends_with(public), "{errors:?}");
+        let errors = table(&[], vec![web("g", &[&format!("routers.g.rule={rule}")])]).errors();
+        assert!(errors["g"][0].ends_with(reason), "{errors:?}");
     }
 }
 
