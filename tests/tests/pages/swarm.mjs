@@ -27,7 +27,7 @@ export function swarm(names, services, more = {}) {
     state.services[`s${at}`] = service(name, wanted, count, at, settings);
     for (let slot = 1; slot <= count; slot += 1) {
       const node = wanted === "global" ? slot - 1 : turn++ % names.length;
-      const place = wanted === "global" ? `n${node}` : slot;
+      const place = wanted === "global" ? names[node] : slot;
       state.tasks[`t${at}.${slot}`] = task(`s${at}`, `${name}.${place}`, `n${node}`, settings?.image);
     }
   });
