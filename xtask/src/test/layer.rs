@@ -91,8 +91,8 @@ pub type Lane = &'static [Layer];
 pub const STAGES: [&[Lane]; 3] = [
     &[&[Layer::Unit]],
     &[
-        &[Layer::Swarm, Layer::Smoke],
-        &[Layer::Basics, Layer::Cluster, Layer::Web, Layer::Machines],
+        &[Layer::Swarm, Layer::Web, Layer::Smoke],
+        &[Layer::Basics, Layer::Cluster, Layer::Machines],
         &[
             Layer::Pages,
             Layer::Oracle,
