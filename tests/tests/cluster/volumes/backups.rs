@@ -125,7 +125,8 @@ pub fn in_directory(fixture: &Fixture) -> Result<()> {
         fixture.check_rolled_back_to(&before, primary)?;
         let choose = format!("volume choose postgres node:{} --yes", primary.name());
         let choose = || skep(other, &choose).map(drop);
-        check_fault_among_others(other, "volume postgres was restored", Repair::By(&choose))?;
+        let restored = format!("volume postgres on {} was restored", primary.name());
+        check_fault_among_others(other, &restored, Repair::By(&choose))?;
         fixture.check_leftovers(primary)?;
         anonymous_volume_is_reported(other)?;
         replace_lost(fixture, other, &repository)
