@@ -28,7 +28,7 @@ const MAX_TRANSFERS: usize = 1024;
 pub const MAX_CONNECTIONS: usize = MAX_SESSIONS + MAX_UNARY_CALLS + MAX_TRANSFERS + 128;
 /// How many unread bytes a call may have at the manager.
 pub const CALL_WINDOW: u32 = 1 << 20;
-/// The same for a connection. It covers all calls of a node, so a log that nobody reads blocks no other.
+/// How many unread bytes a connection may have. That covers all calls of a node, so an unread log blocks no other.
 pub const CONNECTION_WINDOW: u32 = CALL_WINDOW * MAX_CONNECTIONS as u32;
 
 /// A class of RPC methods. Each class has its own limit of open calls, so that a node's log streams cannot
