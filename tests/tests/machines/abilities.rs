@@ -1,7 +1,7 @@
 //! Checks all that a container can do. A restart of Docker with `live-restore` has broken each of these in some release.
 
 use anyhow::Result;
-use skep_tests::Machine;
+use skep_tests::{Machine, target_dir};
 
 use super::docker_stop::wait_for;
 
@@ -23,6 +23,20 @@ docker exec plain grep 127.0.0.11 /etc/resolv.conf"#;
 /// Starts the containers whose end Docker must handle.
 pub const RUN_MORTAL: &str = "docker run --detach --init --rm --name brief busybox sleep 100000
 docker start phoenix 2>/dev/null || docker run --detach --init --restart always --name phoenix busybox sleep 100000";
+
+/// Upgrades containerd together with dockerd, as Docker's packages do.
+///
+/// Debian 12's shim stalls if dockerd ends while a health check starts. The next dockerd then never reads that
+/// container's output. containerd 1.6.22 removed the lock that causes it.
+pub fn upgrade_engine(machine: &Machine) -> Result<()> {
+    machine.sh("systemctl stop docker")?;
+    for name in ["containerd", "containerd-shim-runc-v2"] {
+        machine.put(&target_dir().join("engine/bin").join(name), "/root/program")?;
+        machine.sh(&format!("install /root/program $(command -v {name})"))?;
+    }
+    machine.sh("systemctl restart containerd")?;
+    machine.upgrade_docker()
+}
 
 pub fn expect_abilities(machine: &Machine) -> Result<()> {
     ABILITIES.lines().try_for_each(|line| wait_for(machine, line))

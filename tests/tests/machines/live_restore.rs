@@ -6,7 +6,7 @@ use serde_json::Value;
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Machine, Machines, until};
 
-use super::abilities::{ABILITIES, RUN, expect_abilities};
+use super::abilities::{ABILITIES, RUN, expect_abilities, upgrade_engine};
 use super::docker_stop::{DEPLOY, PROCESSES, START, wait_for, wait_for_tasks};
 use super::installation::ADVICE;
 use super::{DEFAULT_TIMEOUT, install};
@@ -165,7 +165,7 @@ fn upgrade(machines: &Machines) -> Result<()> {
 
 fn newer_engine(machines: &Machines) -> Result<()> {
     let machine = machines.machine(1);
-    machine.upgrade_docker()?;
+    upgrade_engine(machine)?;
     expect_live_restore(machine, true)?;
     wait_for_tasks(machine, TASKS)?;
     machine.sh("docker start plain a-sidecar")?;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::{Test, slow};
 use skep_tests::{Machine, Machines, swarm, until};
 
-use super::abilities::{RUN, RUN_MORTAL, expect_abilities, expect_handled_exits};
+use super::abilities::{RUN, RUN_MORTAL, expect_abilities, expect_handled_exits, upgrade_engine};
 use super::docker_stop::{COPY_DATA_ROOT, START, UPGRADE, wait_for};
 use super::{DEFAULT_TIMEOUT, boot, install};
 
@@ -19,7 +19,7 @@ pub const TESTS: &[Test<()>] = &[
     slow("routine_maintenance_with_skep", |()| run(Side::build(true)?)),
     slow("routine_maintenance_with_live_restore", |()| {
         let side = Side::build(true)?;
-        side.worker().upgrade_docker()?;
+        upgrade_engine(side.worker())?;
         side.wait_for_containers(2)?;
         run(side)
     }),
