@@ -138,7 +138,8 @@ impl Engine {
     }
 }
 
-pub(crate) fn programs_dir() -> PathBuf {
+/// Returns the directory with the programs of the newest Engine.
+pub fn programs_dir() -> PathBuf {
     target_dir().join("engine/bin")
 }
 

@@ -1,7 +1,7 @@
 //! Checks all that a container can do. A restart of Docker with `live-restore` has broken each of these in some release.
 
 use anyhow::Result;
-use skep_tests::{Machine, target_dir};
+use skep_tests::{Machine, engine};
 
 use super::docker_stop::wait_for;
 
@@ -31,7 +31,7 @@ docker start phoenix 2>/dev/null || docker run --detach --init --restart always 
 pub fn upgrade_engine(machine: &Machine) -> Result<()> {
     machine.sh("systemctl stop docker")?;
     for name in ["containerd", "containerd-shim-runc-v2"] {
-        machine.put(&target_dir().join("engine/bin").join(name), "/root/program")?;
+        machine.put(&engine::programs_dir().join(name), "/root/program")?;
         machine.sh(&format!("install /root/program $(command -v {name})"))?;
     }
     machine.sh("systemctl restart containerd")?;
