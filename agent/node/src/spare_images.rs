@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use skep_common::backoff::Backoff;
 use skep_docker::engine::EngineError;
 use skep_docker::engine::image_origin::Origin;
 use skep_docker::engine::image_pull::is_login_refused;
@@ -23,8 +24,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The copies are checked this long after any image was removed. A prune removes many.
 const REMOVAL_DELAY: Duration = Duration::from_secs(2);
-/// The first delay after a failure that may pass. It doubles up to [`CHECK_INTERVAL`].
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The delays after failures that may pass.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), CHECK_INTERVAL);
 /// The limit keeps the node's description small.
 const MAX_REPORTED: usize = 2000;
 
@@ -48,7 +49,7 @@ struct Attempt {
     hash: u64,
     spare: SpareImageAssignment,
     outcome: Outcome,
-    delay: Duration,
+    backoff: Backoff,
     next_at: Instant,
 }
 
@@ -81,16 +82,13 @@ pub async fn run(cleanup: ImageCleanup, reporter: SelfReporter) {
             let last = attempts.get(&spare.image).filter(|last| last.spare == *spare);
             let has_pulled = last.is_some_and(|last| last.outcome == Outcome::Present);
             let outcome = attempt(&cleanup, spare, has_pulled, &mut lacks_space).await;
-            let delay = match (outcome, last) {
-                (Outcome::Failed | Outcome::Unchecked, Some(last)) => CHECK_INTERVAL.min(last.delay * 2),
-                (Outcome::Failed | Outcome::Unchecked, None) => FIRST_RETRY_DELAY,
-                _ => CHECK_INTERVAL,
-            };
+            let mut backoff = last.map_or(BACKOFF, |last| last.backoff);
+            let delay = next_delay(outcome, &mut backoff, rand::random());
             let attempt = Attempt {
                 hash: hash(&spare.image),
                 spare: spare.clone(),
                 outcome,
-                delay,
+                backoff,
                 next_at: Instant::now() + delay,
             };
             attempts.insert(spare.image.clone(), attempt);
@@ -118,6 +116,15 @@ pub async fn run(cleanup: ImageCleanup, reporter: SelfReporter) {
             }
         }
     }
+}
+
+/// Returns the time until the next attempt. Only consecutive failures increase it.
+fn next_delay(outcome: Outcome, backoff: &mut Backoff, random: u32) -> Duration {
+    if matches!(outcome, Outcome::Failed | Outcome::Unchecked) {
+        return backoff.next(random);
+    }
+    backoff.reset();
+    CHECK_INTERVAL
 }
 
 /// A tag is pulled again after each deployment, which may have moved it.
@@ -179,5 +186,28 @@ fn report(attempts: &BTreeMap<String, Attempt>, lacks_space: bool) -> SpareImage
         present: with(Outcome::has_image),
         refused: with(|outcome| outcome == Outcome::Refused),
         lacks_space,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome::{Failed, NoSpace, Present, Refused, Unchecked};
+    use super::*;
+
+    fn delays(outcomes: &[Outcome]) -> Vec<u64> {
+        let mut backoff = BACKOFF;
+        let seconds = |&outcome: &Outcome| next_delay(outcome, &mut backoff, u32::MAX).as_secs();
+        outcomes.iter().map(seconds).collect()
+    }
+
+    #[test]
+    fn only_consecutive_failures_increase_the_delay() {
+        assert_eq!(delays(&[Failed; 9]), [5, 10, 20, 40, 80, 160, 320, 600, 600]);
+        for other in [Present, Refused, NoSpace] {
+            assert_eq!(
+                delays(&[Failed, Failed, other, Failed, Unchecked]),
+                [5, 10, 600, 5, 10]
+            );
+        }
     }
 }
