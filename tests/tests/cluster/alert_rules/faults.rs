@@ -30,8 +30,7 @@ fn create(first: &Node, name: &str, options: &[&str]) -> Result<()> {
     first.docker_ok(&[&create[..], options].concat()).map(drop)
 }
 
-/// The node gets a certificate that lasts an hour. All later ones last 90 days. The managers also notice
-/// sooner that a node is silent.
+/// The node gets a certificate that lasts an hour. All later ones last 90 days.
 pub fn short_lived_certificate(Roles { first, cut, .. }: Roles) -> Result<()> {
     let expiry = |time: &str| first.docker_ok(&["swarm", "update", "--cert-expiry", time]);
     expiry("1h")?;
@@ -42,10 +41,7 @@ pub fn short_lived_certificate(Roles { first, cut, .. }: Roles) -> Result<()> {
         let manages = cut.docker_ok(&["info", "--format", "{{.Swarm.ControlAvailable}}"])?;
         Ok((manages == "true").then_some(()))
     })?;
-    expiry("2160h")?;
-    first
-        .docker_ok(&["swarm", "update", "--dispatcher-heartbeat", "1s"])
-        .map(drop)
+    expiry("2160h").map(drop)
 }
 
 /// Creates two services that are updated later.
@@ -218,6 +214,5 @@ pub fn clean(cluster: &Cluster, first: &Node) -> Result<()> {
     first.skep(&["metrics", "off"])?;
     first.skep(&["gateway", "off"])?;
     first.skep(&["floating-ip", "rm", ADDRESS])?;
-    first.docker_ok(&["swarm", "update", "--dispatcher-heartbeat", "5s"])?;
     swarm::wait_for_removal(cluster, "skep-gateway", DEFAULT_TIMEOUT)
 }
