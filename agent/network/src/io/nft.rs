@@ -65,20 +65,11 @@ pub(crate) async fn is_accepted(
 pub(crate) async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {
     let mut nft = Command::new("nft");
     nft.args(arguments);
-    run_with_input("nft", operation, nft, input).await
+    run_inside(None, "nft", operation, nft, input).await.map(drop)
 }
 
-/// Runs `command` with `input` on its stdin, under a timeout. Errors name the program as `tool`.
-pub(crate) async fn run_with_input(
-    tool: &'static str,
-    operation: &'static str,
-    command: Command,
-    input: &str,
-) -> Result<(), ToolError> {
-    run_inside(None, tool, operation, command, input).await.map(drop)
-}
-
-/// Like [`run_with_input`], but in a container's network namespace if one is given. Returns the output.
+/// Runs `command` with `input` on its stdin, under a timeout, and returns its output. The command runs in the
+/// network namespace `namespace` if one is given. Errors name the program as `tool`.
 pub(crate) async fn run_inside(
     namespace: Option<&Path>,
     tool: &'static str,
@@ -131,7 +122,7 @@ mod tests {
         let mut refuses = Command::new("sh");
         refuses.args(["-c", "echo 'Error: no such word' >&2; exit 1"]);
         let more_than_a_pipe_holds = "#".repeat(2 << 20);
-        let error = run_with_input("nft", "check", refuses, &more_than_a_pipe_holds)
+        let error = run_inside(None, "nft", "check", refuses, &more_than_a_pipe_holds)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("no such word"), "{error}");

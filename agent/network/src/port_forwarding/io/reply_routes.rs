@@ -3,7 +3,7 @@
 
 use tokio::process::Command;
 
-use crate::io::nft::run_with_input;
+use crate::io::nft::run_inside;
 use crate::io::tool_error::ToolError;
 
 /// Runs all `commands` with `ip`, even if the kernel refuses some. Refusals are normal: a rule may already
@@ -16,8 +16,9 @@ use crate::io::tool_error::ToolError;
 pub async fn run_batch(commands: &str) -> Result<(), ToolError> {
     let mut ip = Command::new("ip");
     ip.args(["-4", "-force", "-batch", "-"]);
-    match run_with_input("ip", "change the routes of forwarded connections", ip, commands).await {
-        Err(ToolError::Refused(..)) => Ok(()),
-        result => result,
+    let operation = "change the routes of forwarded connections";
+    match run_inside(None, "ip", operation, ip, commands).await {
+        Ok(_) | Err(ToolError::Refused(..)) => Ok(()),
+        Err(error) => Err(error),
     }
 }
