@@ -22,10 +22,15 @@ impl Backoff {
     /// Returns the next delay. Half of it is fixed, and half is jitter. `random` must be a fresh random
     /// number.
     pub fn next(&mut self, random: u32) -> Duration {
+        let spread = f64::from(random) / f64::from(u32::MAX);
+        self.next_without_jitter().mul_f64(0.5 + 0.5 * spread)
+    }
+
+    /// Returns the next delay in full.
+    pub fn next_without_jitter(&mut self) -> Duration {
         let full = self.base.saturating_mul(1 << self.failures.min(16)).min(self.cap);
         self.failures = self.failures.saturating_add(1);
-        let spread = f64::from(random) / f64::from(u32::MAX);
-        full.mul_f64(0.5 + 0.5 * spread)
+        full
     }
 
     /// Starts again with the first delay. Call it after a success.

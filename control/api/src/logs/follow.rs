@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::backoff::Backoff;
 use skep_manager::LogError;
 use skep_model::{Task, TaskId, TaskState};
 use skep_orchestrator::state::{ClusterState, has_ended};
@@ -17,8 +18,7 @@ use crate::core::query::Query;
 use crate::events::now;
 
 /// The delay before reopening a log that ended or was interrupted. It doubles while no lines arrive.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// Shorter outages are not reported to the client. A restarted agent is back within this time.
 const OUTAGE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -83,11 +83,11 @@ impl Follower {
 
     /// Runs until the task has ended and its log has been read to the end.
     async fn run(mut self) {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
         while let Some(task) = self.wait_until_readable().await {
             let read = self.read(&task).await;
             if self.advance() {
-                (self.outage_since, self.is_outage_reported, backoff) = (None, false, INITIAL_BACKOFF);
+                (self.outage_since, self.is_outage_reported, backoff) = (None, false, BACKOFF);
             }
             let is_over = has_ended(&task) && !read.as_ref().is_err_and(is_transient);
             if let Err(error) = &read {
@@ -96,8 +96,7 @@ impl Follower {
             if is_over {
                 return;
             }
-            self.wait_for_task_end(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            self.wait_for_task_end(backoff.next_without_jitter()).await;
         }
     }
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::backoff::Backoff;
 use skep_model::*;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -31,8 +32,7 @@ use leader_check::{LeaderLookup as _, RpcLeaderLookup, until_replaced};
 
 pub use node_client::{ClientError, NodeClient};
 
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(100);
 /// Capacity of the queue of messages to the manager. The sender waits when it is full.
 const SEND_QUEUE_SIZE: usize = 64;
@@ -176,14 +176,14 @@ struct Session {
 
 impl SessionClient {
     async fn run(mut self) {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut last_reason = String::new();
         loop {
             match self.try_managers().await {
                 Err(HandleDropped) => return,
                 // A working session has ended, so look for the next leader at once.
                 Ok(RoundOutcome::Served) => {
-                    backoff = INITIAL_BACKOFF;
+                    backoff.reset();
                     last_reason.clear();
                 }
                 Ok(RoundOutcome::Refused { reason, .. }) if reason == last_reason => {}
@@ -195,13 +195,11 @@ impl SessionClient {
                     }
                 }
             }
-            // Jitter to 50-100% of the backoff, so that many nodes do not reconnect at the same time.
-            let jittered = backoff.mul_f64(rand::random_range(0.5..1.0));
+            // The jitter keeps many nodes from reconnecting at the same time.
             tokio::select! {
-                () = tokio::time::sleep(jittered) => {}
+                () = tokio::time::sleep(backoff.next(rand::random())) => {}
                 () = self.events.closed() => return,
             }
-            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 

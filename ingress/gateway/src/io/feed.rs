@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_common::backoff::Backoff;
 use skep_common::{chain, json_lines};
 use skep_routing::feed::{Feed, GatewayMessage, RouterCounts};
 use tokio::io::AsyncReadExt;
@@ -22,8 +23,7 @@ use super::worker_state::{Gateway, State};
 
 /// The maximum size of a feed, in bytes. A larger length indicates a bug in the agent.
 const MAX_FEED_SIZE: u32 = 256 << 20;
-const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The time between two reports of the counters.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -63,17 +63,16 @@ pub async fn follow(
         flush_requests,
         pending_flush: None,
     };
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let start = gateway.state.load_full();
         let Err(error) = run_session(&path, &gateway, &is_ready, &mut counters).await;
         if !Arc::ptr_eq(&start, &gateway.state.load()) {
-            backoff = INITIAL_BACKOFF;
+            backoff.reset();
         }
         warn!("{}", chain(&error));
         // The backoff needs no jitter, because each gateway has its own agent.
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(backoff.next_without_jitter()).await;
     }
 }
 
