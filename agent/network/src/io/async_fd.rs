@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::sys::socket::{AddressFamily, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, socket};
+use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -15,6 +16,18 @@ pub fn subscribe_netlink(protocol: SockProtocol, groups: u32) -> io::Result<Asyn
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;
     bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
+    register_readable(socket)
+}
+
+/// Opens a packet socket that receives only frames of `ethertype`, so that it does not slow down other traffic.
+/// `buffer_size` is the size of its receive buffer, in bytes.
+///
+/// # Errors
+/// When the process may not open packet sockets.
+pub fn subscribe_ethertype(ethertype: u16, buffer_size: usize) -> io::Result<AsyncFd<Socket>> {
+    let protocol = Protocol::from(i32::from(ethertype.to_be()));
+    let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(protocol))?;
+    socket.set_recv_buffer_size(buffer_size)?;
     register_readable(socket)
 }
 

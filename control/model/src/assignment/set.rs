@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{self, DecodeContext, WireType};
@@ -327,6 +328,12 @@ impl Assignments {
             peers,
             ..Assignments::default()
         }
+    }
+
+    /// Returns the addresses of all peers, and the floating IPs.
+    pub fn host_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let nodes = self.peers.values().flat_map(|peer| peer.addresses());
+        nodes.chain(self.floating_ips.values().map(|floating| floating.address.ip()))
     }
 
     /// Inserts an assignment, replacing any with the same key.

@@ -7,12 +7,12 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use skep_common::FileError;
 use skep_ebpf_loader::ETHERTYPE_TEST;
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::connectivity::core::frame::PathKind;
-use crate::io::async_fd::register_readable;
+use crate::io::async_fd::subscribe_ethertype;
 use crate::io::namespace::Namespace;
 
 /// The size of the receive buffer in bytes. It is large, because a manager of a large swarm gets many
@@ -48,7 +48,8 @@ impl TestSocket {
     pub fn open(address: IpAddr, port: u16, namespace: &Namespace) -> Result<Self, TestSocketError> {
         let any = Ipv4Addr::UNSPECIFIED.into();
         Ok(Self {
-            receiver: open_packet_socket().map_err(TestSocketError::Packets)?,
+            receiver: subscribe_ethertype(ETHERTYPE_TEST, RECV_BUFFER_SIZE)
+                .map_err(TestSocketError::Packets)?,
             plain: open_udp_socket(address)?,
             tunnel: namespace.run(|| open_udp_socket(any))??,
             port,
@@ -76,16 +77,6 @@ impl TestSocket {
             .async_io(Interest::READABLE, |mut socket| socket.read(buffer));
         received.await.map_err(TestSocketError::Receive)
     }
-}
-
-/// Opens a packet socket for test packets. It receives only their EtherType, so it does not slow down other
-/// traffic.
-fn open_packet_socket() -> io::Result<AsyncFd<Socket>> {
-    let protocol = Protocol::from(i32::from(ETHERTYPE_TEST.to_be()));
-    let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
-    socket.set_nonblocking(true)?;
-    socket.set_recv_buffer_size(RECV_BUFFER_SIZE)?;
-    register_readable(socket)
 }
 
 fn open_udp_socket(address: IpAddr) -> Result<UdpSocket, TestSocketError> {

@@ -12,7 +12,7 @@ use skep_ebpf_loader::{Datapath, DatapathError, DirectPaths, ETHERTYPE_DIRECT_TE
 use skep_host::error_format::chain;
 use skep_model::Assignments;
 use skep_model::api::net::PathInfo;
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -23,7 +23,7 @@ use crate::direct_paths::core::paths::{Paths, ROUND_INTERVAL};
 use crate::direct_paths::core::segment::{Inputs, Segment};
 use crate::direct_paths::core::test_packet::TestPacket;
 use crate::floating_ip::io::raw_socket::{self, RawSocket, RawSocketError};
-use crate::io::async_fd::register_readable;
+use crate::io::async_fd::subscribe_ethertype;
 use crate::links::io::netlink::{LinkError, Links};
 use crate::peers::core::probes::probe_keys;
 
@@ -92,7 +92,8 @@ pub async fn run(mut setup: Setup) {
 }
 
 async fn run_tests(setup: &mut Setup) -> Result<(), TesterError> {
-    let receiver = open_receiver().map_err(TesterError::Receive)?;
+    let receiver =
+        subscribe_ethertype(ETHERTYPE_DIRECT_TEST, RECV_BUFFER_SIZE).map_err(TesterError::Receive)?;
     let mut tester = Tester {
         sender: RawSocket::sender()?,
         paths: Paths::new(setup.self_index, setup.data_path_port),
@@ -120,14 +121,6 @@ async fn run_tests(setup: &mut Setup) -> Result<(), TesterError> {
             length = receive(&receiver, &mut buffer) => tester.handle_frame(&buffer[..length?]).await?,
         }
     }
-}
-
-fn open_receiver() -> io::Result<AsyncFd<Socket>> {
-    let protocol = Protocol::from(i32::from(ETHERTYPE_DIRECT_TEST.to_be()));
-    let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
-    socket.set_nonblocking(true)?;
-    socket.set_recv_buffer_size(RECV_BUFFER_SIZE)?;
-    register_readable(socket)
 }
 
 async fn receive(receiver: &AsyncFd<Socket>, buffer: &mut [u8]) -> Result<usize, TesterError> {

@@ -75,13 +75,11 @@ fn dns_services(assignments: &Assignments) -> (BTreeSet<&str>, BTreeSet<&str>) {
 
 /// The addresses at which published ports are served.
 fn swarm_addresses(assignments: &Assignments, local: &[IpAddr]) -> Vec<RangeInclusive<IpAddr>> {
-    let nodes = assignments.peers.values().flat_map(|peer| peer.addresses());
-    let floating_ips = assignments
-        .floating_ips
-        .values()
-        .map(|floating_ip| floating_ip.address.ip());
     let mesh = [IpAddr::V4(MESH_ADDRESS), IpAddr::V6(MESH_ADDRESS_V6)];
-    let addresses = nodes.chain(floating_ips).chain(local.iter().copied()).chain(mesh);
+    let addresses = assignments
+        .host_addresses()
+        .chain(local.iter().copied())
+        .chain(mesh);
     let placeholders = Ipv4Net::new_assert(Ipv4Addr::from(PLACEHOLDERS), PLACEHOLDERS_PREFIX);
     addresses
         .map(single)

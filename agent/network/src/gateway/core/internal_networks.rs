@@ -26,13 +26,8 @@ pub fn list(assignments: &Assignments, gwbridge: Option<Ipv4Net>, bridges: &[IpA
     all.extend(routed.map(|source| source.net()));
     let gwbridge = gwbridge.map(|address| IpNet::V4(address.trunc()));
     all.extend(gwbridge);
-    let nodes = assignments.peers.values().flat_map(|peer| peer.addresses());
-    let floating_ips = assignments
-        .floating_ips
-        .values()
-        .map(|floating_ip| floating_ip.address.ip());
     // An entry that names the subnet of `docker_gwbridge` includes the host's address there.
-    let addresses = nodes.chain(floating_ips).chain(bridges.iter().copied());
+    let addresses = assignments.host_addresses().chain(bridges.iter().copied());
     let addresses = addresses.filter(|address| gwbridge.is_none_or(|subnet| !subnet.contains(address)));
     all.extend(addresses.map(IpNet::from));
     all.into_iter().collect()
