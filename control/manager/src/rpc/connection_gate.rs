@@ -66,28 +66,39 @@ impl LastRead {
 }
 
 /// A stream that fails once its token is cancelled. Dropping the stream cancels the token.
-pub struct Closable<S> {
+///
+/// A gRPC server puts a clone of `info` into the extensions of each request on the stream.
+pub struct Closable<S, I = Peer> {
     stream: S,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    peer: Peer,
+    info: I,
     last_read: Option<LastRead>,
+    /// How many more bytes the peer may send. `None` if there is no limit.
+    remaining: Option<usize>,
     _dropped: DropGuard,
 }
 
-impl<S> Closable<S> {
-    pub fn new(stream: S, token: CancellationToken, peer: Peer) -> Closable<S> {
+impl<S, I> Closable<S, I> {
+    pub fn new(stream: S, token: CancellationToken, info: I) -> Self {
         Closable {
             stream,
             closed: Box::pin(token.clone().cancelled_owned()),
-            peer,
+            info,
             last_read: None,
+            remaining: None,
             _dropped: token.drop_guard(),
         }
     }
 
     /// Makes the stream record the time of each read in `last_read`.
-    pub fn with_last_read(self, last_read: Option<LastRead>) -> Closable<S> {
+    pub fn with_last_read(self, last_read: Option<LastRead>) -> Self {
         Closable { last_read, ..self }
+    }
+
+    /// Makes a read fail if the peer has sent more than `limit` bytes in total.
+    pub fn with_read_limit(mut self, limit: usize) -> Self {
+        self.remaining = Some(limit);
+        self
     }
 
     pub fn get_mut(&mut self) -> &mut S {
@@ -102,30 +113,36 @@ impl<S> Closable<S> {
     }
 }
 
-impl<S> Connected for Closable<S> {
-    type ConnectInfo = Peer;
+impl<S, I: Clone + Send + Sync + 'static> Connected for Closable<S, I> {
+    type ConnectInfo = I;
 
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
+    fn connect_info(&self) -> I {
+        self.info.clone()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Closable<S> {
+impl<S: AsyncRead + Unpin, I: Unpin> AsyncRead for Closable<S, I> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.poll_closed(context)?;
+        let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         if let Some(last_read) = &self.last_read {
             last_read.touch();
         }
-        Poll::Ready(read)
+        read?;
+        if let Some(remaining) = &mut self.remaining {
+            let left = remaining.checked_sub(buffer.filled().len() - before);
+            *remaining = left.ok_or(io::ErrorKind::QuotaExceeded)?;
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Closable<S> {
+impl<S: AsyncWrite + Unpin, I: Unpin> AsyncWrite for Closable<S, I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -3,21 +3,16 @@
 //! rate of joins.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_model::NodeId;
 use skep_orchestrator::state::ClusterState;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Extensions;
-use tonic::transport::server::Connected;
 
 use crate::rpc::core::join_limiter::JoinLimiter;
 use crate::rpc::core::unauthenticated::{ConnectionId, Source, UnauthenticatedConns, node_sources};
@@ -121,65 +116,5 @@ struct SlotInner {
 impl Drop for SlotInner {
     fn drop(&mut self) {
         self.admission.inner.lock().unauthenticated.remove(self.id);
-    }
-}
-
-/// The stream of an unauthenticated connection. It fails once the peer has sent more than
-/// [`MAX_UNAUTHENTICATED_BYTES`] bytes.
-pub struct LimitedStream<S> {
-    stream: S,
-    slot: ConnectionSlot,
-    remaining: usize,
-}
-
-impl<S> LimitedStream<S> {
-    pub fn new(stream: S, slot: ConnectionSlot) -> LimitedStream<S> {
-        LimitedStream {
-            stream,
-            slot,
-            remaining: MAX_UNAUTHENTICATED_BYTES,
-        }
-    }
-}
-
-impl<S> Connected for LimitedStream<S> {
-    type ConnectInfo = ConnectionSlot;
-
-    fn connect_info(&self) -> ConnectionSlot {
-        self.slot.clone()
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        match self.remaining.checked_sub(buffer.filled().len() - before) {
-            Some(left) => self.remaining = left,
-            None => return Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into())),
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::admission::{ConnectionSlot, LimitedStream, MAX_UNAUTHENTICATED_BYTES};
+use super::admission::{ConnectionSlot, MAX_UNAUTHENTICATED_BYTES};
 use super::authorization::{authorization_layer, unauthenticated};
 use super::node_limits::{CALL_WINDOW, CONNECTION_WINDOW};
 use super::{ServerState, relay};
@@ -103,6 +103,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 pub type Stream = Closable<TlsStream<TcpStream>>;
+type UnauthenticatedStream = Closable<TlsStream<TcpStream>, ConnectionSlot>;
 
 /// The queues that pass each connection to a gRPC server after the TLS handshake. Nodes, heartbeats and
 /// unauthenticated callers have separate servers.
@@ -110,7 +111,7 @@ pub type Stream = Closable<TlsStream<TcpStream>>;
 struct Servers {
     nodes: mpsc::Sender<io::Result<Closable<ByteStream>>>,
     heartbeats: mpsc::Sender<Stream>,
-    unauthenticated: mpsc::Sender<io::Result<LimitedStream<Stream>>>,
+    unauthenticated: mpsc::Sender<io::Result<UnauthenticatedStream>>,
 }
 
 /// A connection after its TLS handshake, by the protocol that the caller has chosen (ALPN).
@@ -234,7 +235,7 @@ async fn serve_nodes(
 
 async fn serve_unauthenticated(
     server_state: Arc<ServerState>,
-    incoming: mpsc::Receiver<io::Result<LimitedStream<Stream>>>,
+    incoming: mpsc::Receiver<io::Result<UnauthenticatedStream>>,
 ) -> Result<(), tonic::transport::Error> {
     let guard = authorization_layer(server_state.authorizer.clone());
     let authority = CaServer::from_arc(server_state).max_decoding_message_size(UNAUTHENTICATED_MAX_MESSAGE);
@@ -324,11 +325,7 @@ async fn handshake(
     let mut source = stream.peer_addr()?.ip().to_canonical();
     let mut stream = acceptor.accept(stream).await?;
     let Some(mut claims) = tls::peer_claims(stream.get_ref().1.peer_certificates()) else {
-        let peer = Peer {
-            claims: None,
-            source: Some(source),
-        };
-        let stream = LimitedStream::new(Closable::new(stream, token.clone(), peer), slot);
+        let stream = Closable::new(stream, token.clone(), slot).with_read_limit(MAX_UNAUTHENTICATED_BYTES);
         let sent = servers.unauthenticated.send(Ok(stream)).await;
         return sent.map_err(|_| server_stopped());
     };
