@@ -84,9 +84,8 @@ use tracing::Instrument;
 use context::Api;
 use dashboard_stream::shared_state::Watch;
 use events::history::EventLog;
-use io::encoded_targets::EncodedTargets;
+use io::client_stream::{ClientStream, RefusedFlag};
 use io::engine::{Engine, MAX_HTTP2_HEADER_SIZE};
-use io::lingering_close::{Lingering, RefusedFlag};
 use remote_containers::{Caller, Execs};
 use resource_usage::cache::UsageCache;
 use response::{ApiResult, Body, BoxError, api_error, error_response};
@@ -190,7 +189,7 @@ where
 {
     let shutdown = api.shutdown.clone();
     let refused = RefusedFlag::default();
-    let stream = EncodedTargets::new(Lingering::new(stream, Arc::clone(&refused)));
+    let stream = ClientStream::new(stream, Arc::clone(&refused));
     let (stages, mut stage) = tokio::sync::watch::channel(RequestStage::New);
     let cut_off = CancellationToken::new();
     let service = service_fn(|mut request: Request<Incoming>| {
