@@ -8,19 +8,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use skep_manager::{Manager, UnlockKey};
-use skep_model::api::Fallible;
-use skep_model::api::agent_report::AgentReport;
-use skep_model::api::alerts::{AlertStatus, AlertTest};
-use skep_model::api::certificates::CertificateList;
 use skep_model::api::dns::ZoneServerStatus;
-use skep_model::api::gateway::RouterStats;
 use skep_model::api::ingress::{AddressUse, FloatingIpStatusList};
-use skep_model::api::metrics::MetricsStatus;
-use skep_model::api::net::{Drops, FlowTables, PathInfo, Tunnel};
-use skep_model::api::progress::Progress;
-use skep_model::api::setting::ConfigResponse;
+use skep_model::api::net::PathInfo;
 use skep_model::api::status::Status;
-use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
@@ -233,50 +224,6 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn filter_service_volumes(&self, _names: &[String]) -> Result<Vec<String>, ApiError> {
         Err(page_not_found())
     }
-    /// The findings and facts that `skep doctor` needs from the agent.
-    async fn agent_report(&self) -> Result<AgentReport, ApiError> {
-        Err(page_not_found())
-    }
-    /// How far this node has applied its assignments. `None` if it is not in a swarm.
-    async fn progress(&self) -> Result<Option<Progress>, ApiError> {
-        Err(page_not_found())
-    }
-    /// The numbers of dropped packets, by reason.
-    async fn drops(&self) -> Result<Drops, ApiError> {
-        Err(page_not_found())
-    }
-    /// How full the flow tables are.
-    async fn flow_tables(&self) -> Result<FlowTables, ApiError> {
-        Err(page_not_found())
-    }
-    /// The state of this node's WireGuard tunnel.
-    fn tunnel(&self) -> Result<Tunnel, ApiError> {
-        Err(page_not_found())
-    }
-    /// The alert settings and the current issues.
-    async fn alerts(&self) -> Result<Fallible<AlertStatus>, ApiError> {
-        Err(page_not_found())
-    }
-    /// The gateway's certificates and orders.
-    fn certificates(&self) -> Result<Fallible<CertificateList>, ApiError> {
-        Err(page_not_found())
-    }
-    /// The request statistics of this node's gateway.
-    fn gateway_stats(&self) -> Result<Fallible<Vec<RouterStats>>, ApiError> {
-        Err(page_not_found())
-    }
-    /// Where this node serves metrics. `None` if it is not in a swarm.
-    fn metrics(&self) -> Result<Option<MetricsStatus>, ApiError> {
-        Err(page_not_found())
-    }
-    /// Whether this node serves the dashboard.
-    async fn ui(&self) -> Result<UiStatus, ApiError> {
-        Err(page_not_found())
-    }
-    /// The agent's settings and their sources.
-    fn config(&self) -> Result<ConfigResponse, ApiError> {
-        Err(page_not_found())
-    }
     /// Subscribes to this node's network flows, for as long as the receiver lives.
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
     /// This node's recorded flows that are at most `age` old.
@@ -287,20 +234,9 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn paths(&self, _with_test: bool) -> Result<Vec<PathInfo>, ApiError> {
         Err(page_not_found())
     }
-    /// Rotates this node's WireGuard keys. Returns whether this call started a rotation.
-    async fn rekey(&self) -> Result<bool, ApiError> {
-        Err(page_not_found())
-    }
-    /// Lets the ports close that have stayed open since an upgrade, and returns them.
-    async fn confirm_closures(&self, _may_bypass_input: bool) -> Result<Vec<String>, ApiError> {
-        Err(page_not_found())
-    }
-    /// Sends a test alert.
-    async fn test_alert(&self) -> Result<AlertTest, ApiError> {
-        Err(page_not_found())
-    }
-    /// Creates a link to the dashboard that is valid for `duration`, such as `8h`.
-    async fn ui_link(&self, _duration: &str, _may_change: bool) -> Result<UiLink, ApiError> {
+    /// Handles a GET or POST request for which the API has no route, such as `GET /skep/net/drops`. `path`
+    /// holds the decoded segments after `/skep/`. The response is encoded JSON.
+    async fn respond(&self, _method: &str, _path: &[&str]) -> Result<Vec<u8>, ApiError> {
         Err(page_not_found())
     }
     /// Notifies the node that Docker is about to stop with all its containers.

@@ -93,7 +93,7 @@ use response::{ApiResult, Body, BoxError, api_error, error_response};
 pub use self::core::dashboard_events::{Route, RouteState};
 pub use daemon::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
-    NodeDaemon,
+    NodeDaemon, page_not_found,
 };
 pub use io::image_store::ImageStore;
 pub use logs::container_log;

@@ -1,22 +1,21 @@
 //! Routes each request by method and path, either to a handler or to the Docker Engine. Also decides which
-//! requests wait until the node has started. To add an API request, start here.
+//! requests wait until the node has started. To add an API request, start here. The node routes the `/skep/`
+//! requests that only it can answer, in `agent/node/src/daemon/api.rs`.
 
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::{Method, Request};
+use hyper::{Method, Request, StatusCode};
 use serde::Serialize;
 use skep_model::SecretOrConfigKind;
 use skep_model::api::EmptyResponse;
-use skep_model::api::ingress::Confirmed;
-use skep_model::api::net::RekeyResponse;
 
 use crate::core::query::{Query, decode};
 use crate::core::version;
 use crate::daemon::page_not_found;
 use crate::proxy::{ApiRequest, is_grpc, proxy_grpc, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
-use crate::response::{ApiResult, ok, require_manager};
+use crate::response::{ApiResult, full_body, ok, require_manager, with_content_type};
 use crate::{
     Api, cleanup, containers, cron, dashboard_stream, dashboard_switch, deny_list, direct_paths, dns_zones,
     events, explain, flow_history, flows, gateway, ingress, join_tokens, local_images, logs, metrics_switch,
@@ -152,32 +151,14 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "node", "stats"]) => ok_or_not_found(api.daemon.measure().await),
         ("GET", ["skep", "dns", "status"]) => ok_or_not_found(api.daemon.dns_status().await),
         ("GET", ["skep", "inventory", names]) => ok_or_not_found(api.daemon.inventory(names).await),
-        ("GET", ["skep", "findings"]) => ok(&api.daemon.agent_report().await?),
-        ("GET", ["skep", "progress"]) => ok(&api.daemon.progress().await?),
-        ("GET", ["skep", "net", "drops"]) => ok(&api.daemon.drops().await?),
-        ("GET", ["skep", "net", "flow-tables"]) => ok(&api.daemon.flow_tables().await?),
-        ("GET", ["skep", "net", "tunnel"]) => ok(&api.daemon.tunnel()?),
-        ("GET", ["skep", "alert"]) => ok(&api.daemon.alerts().await?),
-        ("GET", ["skep", "gateway", "certificates"]) => ok(&api.daemon.certificates()?),
-        ("GET", ["skep", "gateway", "stats"]) => ok(&api.daemon.gateway_stats()?),
-        ("GET", ["skep", "metrics"]) => ok(&api.daemon.metrics()?),
-        ("GET", ["skep", "ui"]) => ok(&api.daemon.ui().await?),
-        ("GET", ["skep", "config"]) => ok(&api.daemon.config()?),
-        ("POST", ["skep", "net", "rekey"]) => ok(&RekeyResponse {
-            started: api.daemon.rekey().await?,
-        }),
-        ("POST", ["skep", "ingress", "confirm", option @ ..]) => ok(&Confirmed {
-            ports: api.daemon.confirm_closures(option == ["bypass-input"]).await?,
-        }),
-        ("POST", ["skep", "alert", "test"]) => ok(&api.daemon.test_alert().await?),
-        ("POST", ["skep", "ui", "link", duration, access @ ..]) => {
-            ok(&api.daemon.ui_link(duration, access == ["change"]).await?)
-        }
         ("POST", ["skep", "shutdown"]) => {
             api.daemon.notify_docker_stop();
             ok(&EmptyResponse {})
         }
-        ("GET" | "POST", ["skep", ..]) => Err(page_not_found()),
+        ("GET" | "POST", ["skep", rest @ ..]) => {
+            let response = full_body(api.daemon.respond(method.as_str(), rest).await?);
+            Ok(with_content_type(StatusCode::OK, "application/json", response))
+        }
         (_, ["networks", ..]) => networks::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["volumes", ..]) => volumes::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["containers", ..]) => containers::handle(api, method.as_str(), &segments, call, &query).await,

@@ -1,33 +1,26 @@
 //! Reports this node's swarm state for `docker info`, and passes the Docker API's other requests to the files
-//! in `daemon/`.
+//! in `daemon/`. Also routes the `/skep/` requests that only the node can answer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use serde::Serialize;
 use skep_api::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
-    NodeDaemon, Route,
+    NodeDaemon, Route, page_not_found,
 };
 use skep_common::blocking::in_place;
 use skep_common::chain;
 use skep_manager::state_dir::list_retained;
 use skep_manager::{Manager, UnlockKey};
-use skep_model::api::Fallible;
-use skep_model::api::agent_report::AgentReport;
-use skep_model::api::alerts::{AlertStatus, AlertTest};
-use skep_model::api::certificates::CertificateList;
 use skep_model::api::dns::ZoneServerStatus;
 use skep_model::api::finding::Finding;
-use skep_model::api::gateway::RouterStats;
-use skep_model::api::ingress::{AddressUse, FloatingIpStatusList};
-use skep_model::api::metrics::MetricsStatus;
-use skep_model::api::net::{Drops, FlowTables, PathInfo, Tunnel};
-use skep_model::api::progress::Progress;
+use skep_model::api::ingress::{AddressUse, Confirmed, FloatingIpStatusList};
+use skep_model::api::net::{PathInfo, RekeyResponse};
 use skep_model::api::setting::ConfigResponse;
 use skep_model::api::status::Status;
-use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::docker_socket::Sockets;
 use skep_model::recovery_requests::{ReconnectRequest, RestoreRequest};
@@ -280,55 +273,6 @@ impl NodeDaemon for Daemon {
         named.map_err(|error| errors::error(503, chain(&error)))
     }
 
-    async fn agent_report(&self) -> Result<AgentReport, ApiError> {
-        Ok(status_endpoints::agent_report(self).await)
-    }
-
-    async fn progress(&self) -> Result<Option<Progress>, ApiError> {
-        let Some(channels) = self.channels() else {
-            return Ok(None);
-        };
-        Ok(Some(applied_index_report::report(&channels).await))
-    }
-
-    async fn drops(&self) -> Result<Drops, ApiError> {
-        Ok(status_endpoints::drops(self).await)
-    }
-
-    async fn flow_tables(&self) -> Result<FlowTables, ApiError> {
-        Ok(status_endpoints::flows(self).await)
-    }
-
-    fn tunnel(&self) -> Result<Tunnel, ApiError> {
-        Ok(status_endpoints::tunnel(self))
-    }
-
-    async fn alerts(&self) -> Result<Fallible<AlertStatus>, ApiError> {
-        Ok(status_endpoints::alerts(self).await)
-    }
-
-    fn certificates(&self) -> Result<Fallible<CertificateList>, ApiError> {
-        Ok(status_endpoints::gateway_certificates(self))
-    }
-
-    fn gateway_stats(&self) -> Result<Fallible<Vec<RouterStats>>, ApiError> {
-        Ok(status_endpoints::gateway_stats(self))
-    }
-
-    fn metrics(&self) -> Result<Option<MetricsStatus>, ApiError> {
-        Ok(status_endpoints::metrics(self))
-    }
-
-    async fn ui(&self) -> Result<UiStatus, ApiError> {
-        Ok(status_endpoints::ui(self).await)
-    }
-
-    fn config(&self) -> Result<ConfigResponse, ApiError> {
-        Ok(ConfigResponse {
-            settings: self.context.settings.to_vec(),
-        })
-    }
-
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
         status_endpoints::subscribe_flows(self).await
     }
@@ -341,20 +285,36 @@ impl NodeDaemon for Daemon {
         status_endpoints::paths(self, with_test).await
     }
 
-    async fn rekey(&self) -> Result<bool, ApiError> {
-        status_endpoints::rekey(self).await
-    }
-
-    async fn confirm_closures(&self, may_bypass_input: bool) -> Result<Vec<String>, ApiError> {
-        status_endpoints::confirm_closures(self, may_bypass_input).await
-    }
-
-    async fn test_alert(&self) -> Result<AlertTest, ApiError> {
-        status_endpoints::test_alert(self).await
-    }
-
-    async fn ui_link(&self, duration: &str, may_change: bool) -> Result<UiLink, ApiError> {
-        status_endpoints::ui_link(self, duration, may_change).await
+    async fn respond(&self, method: &str, path: &[&str]) -> Result<Vec<u8>, ApiError> {
+        match (method, path) {
+            ("GET", ["findings"]) => encode(status_endpoints::agent_report(self).await),
+            ("GET", ["progress"]) => encode(match self.channels() {
+                Some(channels) => Some(applied_index_report::report(&channels).await),
+                None => None,
+            }),
+            ("GET", ["net", "drops"]) => encode(status_endpoints::drops(self).await),
+            ("GET", ["net", "flow-tables"]) => encode(status_endpoints::flows(self).await),
+            ("GET", ["net", "tunnel"]) => encode(status_endpoints::tunnel(self)),
+            ("GET", ["alert"]) => encode(status_endpoints::alerts(self).await),
+            ("GET", ["gateway", "certificates"]) => encode(status_endpoints::gateway_certificates(self)),
+            ("GET", ["gateway", "stats"]) => encode(status_endpoints::gateway_stats(self)),
+            ("GET", ["metrics"]) => encode(status_endpoints::metrics(self)),
+            ("GET", ["ui"]) => encode(status_endpoints::ui(self).await),
+            ("GET", ["config"]) => encode(ConfigResponse {
+                settings: self.context.settings.to_vec(),
+            }),
+            ("POST", ["net", "rekey"]) => encode(RekeyResponse {
+                started: status_endpoints::rekey(self).await?,
+            }),
+            ("POST", ["ingress", "confirm", option @ ..]) => encode(Confirmed {
+                ports: status_endpoints::confirm_closures(self, option == ["bypass-input"]).await?,
+            }),
+            ("POST", ["alert", "test"]) => encode(status_endpoints::test_alert(self).await?),
+            ("POST", ["ui", "link", duration, access @ ..]) => {
+                encode(status_endpoints::ui_link(self, duration, access == ["change"]).await?)
+            }
+            _ => Err(page_not_found()),
+        }
     }
 
     fn notify_docker_stop(&self) {
@@ -371,6 +331,11 @@ impl NodeDaemon for Daemon {
         let response = volume_api::handle_request(&manager, &channels.node_id, &request).await;
         response.map_err(|error| errors::error(409, format!("{error:#}")))
     }
+}
+
+fn encode(response: impl Serialize) -> Result<Vec<u8>, ApiError> {
+    serde_json::to_vec(&response)
+        .map_err(|error| errors::error(500, format!("encoding the response: {error}")))
 }
 
 fn node_info(channels: &MemberChannels) -> Member {

@@ -94,6 +94,7 @@ pub async fn ui(daemon: &Daemon) -> UiStatus {
     controller::ui_status(&state, &daemon.context.ui.borrow())
 }
 
+/// Creates a link to the dashboard that is valid for `duration`, such as `8h`.
 pub async fn ui_link(daemon: &Daemon, duration: &str, may_change: bool) -> Result<UiLink, ApiError> {
     let channels = daemon.member_channels()?;
     let manager = channels.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
@@ -122,6 +123,7 @@ pub async fn rekey(daemon: &Daemon) -> Result<bool, ApiError> {
     started.map_err(|error| errors::error(503, chain(&error)))
 }
 
+/// Lets the ports close that have stayed open since an upgrade, and returns them.
 pub async fn confirm_closures(daemon: &Daemon, may_bypass_input: bool) -> Result<Vec<String>, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     let ports = network.confirm_closures(may_bypass_input).await;
