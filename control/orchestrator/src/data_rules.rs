@@ -10,10 +10,12 @@ pub use crate::volume_data::clusters::is_cluster;
 use crate::volume_data::directory_pins::{self, PinnedDirectory};
 pub use crate::volume_data::local_volumes::{Wait, is_unpinned};
 pub use crate::volume_data::pin_advice::{Obstacle, give_up_advice};
+use crate::volume_data::records::group::VolumeGroup;
 pub use crate::volume_data::records::lookup::slot_of;
 use crate::volume_data::records::lookup::{self, LocalMount};
 pub use crate::volume_data::records::pins::{is_pinned, owner_slots, slot_rank};
-use crate::volume_data::records::placement::{DataPlacement, DataPreference};
+use crate::volume_data::records::placement::{self, DataPlacement, DataPreference};
+use crate::volume_data::records::start_decision::Reason;
 use crate::volume_data::records::{pins, service_groups};
 use crate::volume_data::{local_volumes, pin_advice};
 
@@ -168,6 +170,43 @@ pub fn has_pinned_slot(state: &ClusterState, task: &Task) -> bool {
 /// Whether the task is pinned to a bind-mounted database.
 pub fn has_pinned_directory(state: &ClusterState, task: &Task) -> bool {
     directory_pins::find(state, task).is_some()
+}
+
+/// Whether a user must choose the task's data, or the data is on a node that `is_away`.
+pub fn is_unreachable(state: &ClusterState, task: &Task, is_away: impl Fn(&Node) -> bool) -> bool {
+    if task.spec.container.mounts.is_empty() {
+        return false;
+    }
+    let group = VolumeGroup::for_task(state, task);
+    if let Some((_, reason)) = placement::failed_precondition(&group) {
+        // New mounts can cause a split, and would cause it in every slot.
+        return !matches!(reason, Reason::Split(_));
+    }
+    let mut records = group.volumes.iter();
+    let record = records.find(|record| lookup::is_pinned(state, record));
+    let node = record.and_then(|record| state.nodes.get(&record.node_id).map(|node| &**node));
+    node.or_else(|| Some(directory_pins::find(state, task)?.node))
+        .is_some_and(is_away)
+}
+
+/// Whether the service's constraints rule out the node with the data that the task's slot is pinned to.
+pub fn is_ruled_out(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let spec = &service.spec.task;
+    if task.preassigned || spec.container.mounts.is_empty() || spec.constraints().is_empty() {
+        return false;
+    }
+    let new = Task {
+        spec: spec.clone(),
+        ports: service.ports.clone(),
+        ..task.clone()
+    };
+    let mut records = pins::task_records(state, &new).into_iter();
+    records.any(|record| lookup::is_pinned(state, record) && !pins::may_run_on(state, &new, &record.node_id))
+}
+
+/// The node with the task's pinned directory, or else the node with the local volumes of its slot.
+pub fn last_node<'a>(state: &'a ClusterState, task: &'a Task) -> &'a NodeId {
+    directory_pins::find(state, task).map_or(&task.volume_node, |found| &found.node.id)
 }
 
 /// Whether the task must run beside other services, because they use the same volumes.

@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use skep_model::gateway::IMAGE;
 use skep_model::*;
 
+use super::network::host;
 use super::state::*;
 use host_names::HostIndex;
 pub use host_names::stack_of;
-pub(crate) use host_network::is_on_host;
 
 /// A label of the gateway service that says whether Traefik labels need `traefik.enable=true`. If it is
 /// false, the gateway serves any service with router labels. The default is true, so removing the label
@@ -217,7 +217,7 @@ pub fn routes(state: &ClusterState) -> Assignments {
         if labels.is_empty() || is_gateway(spec) {
             continue;
         }
-        let is_on_host = host_network::is_on_host(state, spec);
+        let is_on_host = host::is_on_host(state, spec);
         let network = network_of(state, spec).filter(|_| is_exposed(&labels, false));
         let conflict = is_on_host.then(|| host_network::port_conflict(spec, &mesh_ports));
         assignments.put(ExposedServiceAssignment {

@@ -52,6 +52,7 @@ pub mod task_failures;
 pub mod abandoned_joins;
 pub mod authorization;
 pub mod clock_skew;
+pub mod crash_loop;
 pub mod labels;
 pub mod lifecycle;
 pub mod network;
@@ -90,7 +91,6 @@ pub mod spare_images;
 
 // Addition: diagnosis. It reads the state, and changes nothing.
 pub mod conditions;
-pub mod crash_loop;
 pub mod dashboard_settings;
 pub mod describe_change;
 pub mod duration_format;

@@ -6,22 +6,8 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use crate::floating_ip::scope_of;
-use crate::state::{ClusterState, networks_of};
-
-/// Docker's host network and its driver both have this name.
-const HOST_NETWORK: &str = "host";
-
-pub fn is_on_host(state: &ClusterState, spec: &ServiceSpec) -> bool {
-    networks_of(spec)
-        .iter()
-        .any(|attachment| is_host(state, &attachment.target))
-}
-
-fn is_host(state: &ClusterState, network_id: &NetworkId) -> bool {
-    let network = state.networks.get(network_id);
-    predefined_name(network_id) == Some(HOST_NETWORK)
-        || network.is_some_and(|network| network.spec.driver == HOST_NETWORK)
-}
+use crate::network::host::is_host;
+use crate::state::ClusterState;
 
 /// The address of a task on the network `host`. `None` if the task predates the service's move to `host`, or
 /// its node has no address.

@@ -244,7 +244,7 @@ impl<'a> Update<'a> {
     /// While other slots need a new task, leaves out the slots that the constraints keep from their data.
     fn postpone_ruled_out_slots(&mut self, state: &ClusterState) {
         let service = self.service;
-        let may_run = |task: &&Task| !pinned::is_ruled_out(state, service, task);
+        let may_run = |task: &&Task| !data_rules::is_ruled_out(state, service, task);
         if self.outdated.iter().any(may_run) {
             let count = self.outdated.len();
             self.outdated.retain(may_run);

@@ -14,11 +14,11 @@ use super::node_info::{NodeInfo, reserved, reserved_generic};
 use crate::constraint::{self, Constraint, fits_platform};
 use crate::data_rules::{DataRules, Obstacle};
 use crate::host_ports::host_ports;
-use crate::network::connectivity;
+use crate::network::{connectivity, host};
 use crate::spare_images::Copies;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
-use crate::{gateway, imported_services, placement_labels};
+use crate::{imported_services, placement_labels};
 
 /// Why a node cannot take a task. The filters are checked in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -175,7 +175,7 @@ impl<'a> TaskFilters<'a> {
     pub fn may_conflict(&self, info: &NodeInfo) -> bool {
         let service = || self.state.services.get(self.service_id);
         info.replaced_tasks(self.service_id) > 0
-            && service().is_some_and(|service| gateway::is_on_host(self.state, &service.spec))
+            && service().is_some_and(|service| host::is_on_host(self.state, &service.spec))
     }
 
     /// After a failed pull, a node that has the image is better than an even spread.
