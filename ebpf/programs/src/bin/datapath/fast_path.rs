@@ -23,6 +23,7 @@ use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 use skep_ebpf_programs::packet::{AccessError, L3, Packet};
 use skep_ebpf_programs::verdict::Verdict;
 
+use crate::header_offsets::{self as offset, INNER_FRAME};
 use crate::maps::{
     BULK_STREAMS, ENCAP_BUFFER, ENDPOINTS, OUTER_HEADER, OWN_ADDRESSES, PROGRAMS, ReadMap, data_port_be,
     mesh_vni, mesh_vni_forwarded, setting,
@@ -93,18 +94,18 @@ impl Frame {
 pub fn is_vxlan(context: &TcContext) -> bool {
     const PLAIN: u8 = 0x45;
     let frame = Frame::new(context);
-    frame.has(L3 + 20 + 8)
-        && frame.u16_be(L3 - 2) == ETHERTYPE_IPV4.to_be()
-        && frame.byte(L3) == PLAIN
-        && frame.byte(L3 + 9) == UDP
+    frame.has(offset::VXLAN_FLAGS)
+        && frame.u16_be(offset::ETHERTYPE) == ETHERTYPE_IPV4.to_be()
+        && frame.byte(offset::VERSION) == PLAIN
+        && frame.byte(offset::PROTOCOL) == UDP
         && !is_fragment(&frame, L3)
-        && frame.u16_be(L3 + 22) == data_port_be()
+        && frame.u16_be(offset::DESTINATION_PORT) == data_port_be()
 }
 
 /// Whether an IPv4 packet is for one of this node's addresses. This is a separate function to save stack.
 #[inline(never)]
 pub fn is_for_this_node(context: &TcContext) -> bool {
-    let destination = Skb::new(context.skb.skb).load::<4>(L3 + 16);
+    let destination = Skb::new(context.skb.skb).load::<4>(offset::DESTINATION);
     destination.is_ok_and(|bytes| {
         OWN_ADDRESSES
             .get_ptr(Address::v4(u32::from_ne_bytes(bytes)))
@@ -126,30 +127,38 @@ pub fn accepts(context: &TcContext) -> bool {
     let skb = Skb::new(context.skb.skb);
     let frame = Frame::new(context);
     // The linear data must reach to the end of the inner packet's ports.
-    if !frame.has(INNER + 24) || skb.is_for_another_host() {
+    if !frame.has(INNER_FRAME + offset::PORTS_END) || skb.is_for_another_host() {
         return false;
     }
-    let is_plain = frame.u16_be(L3 + 28) == HAS_VNI_BE && frame.u16_be(L3 + 30) == 0;
-    let vni = u32::from_be_bytes([0, frame.byte(L3 + 32), frame.byte(L3 + 33), frame.byte(L3 + 34)]);
+    let is_plain =
+        frame.u16_be(offset::VXLAN_FLAGS) == HAS_VNI_BE && frame.u16_be(offset::VXLAN_RESERVED) == 0;
+    let vni = u32::from_be_bytes([
+        0,
+        frame.byte(offset::VNI),
+        frame.byte(offset::VNI + 1),
+        frame.byte(offset::VNI + 2),
+    ]);
     // Leave packets with an outer ECN congestion mark to the VXLAN device, which copies the mark to the inner
     // header (RFC 6040).
-    let is_marked = frame.byte(L3 + 1) & ECN_CE == ECN_CE;
-    if !is_plain || is_marked || frame.u16_be(INNER - 2) != ETHERTYPE_IPV4.to_be() {
+    let is_marked = frame.byte(offset::TOS) & ECN_CE == ECN_CE;
+    if !is_plain || is_marked || frame.u16_be(INNER_FRAME + offset::ETHERTYPE) != ETHERTYPE_IPV4.to_be() {
         return false;
     }
     let is_gso = skb.segment_size() != 0;
-    let is_tcp = frame.byte(INNER + 9) == TCP;
+    let is_tcp = frame.byte(INNER_FRAME + offset::PROTOCOL) == TCP;
     // A packet that returns to its entry node is usually forwarded again, so it takes the device at once.
     // So does a client's fragment. The first one is usually too large for the fast path, and a later one that
     // overtakes it is dropped.
-    if is_mesh(vni) && frame.byte(L3 + 39) != MESH_REPLY {
-        return frame.byte(L3 + 39) == MESH_FORWARD && (is_tcp || !is_gso) && !is_fragment(&frame, INNER);
+    if is_mesh(vni) && frame.byte(INNER_FRAME + offset::MESH_KIND) != MESH_REPLY {
+        return frame.byte(INNER_FRAME + offset::MESH_KIND) == MESH_FORWARD
+            && (is_tcp || !is_gso)
+            && !is_fragment(&frame, INNER);
     }
     if !is_tcp {
         return !is_gso;
     }
     let mut stream = 0;
-    for at in (INNER + 12..INNER + 24).step_by(2) {
+    for at in (INNER_FRAME + offset::SOURCE..INNER_FRAME + offset::PORTS_END).step_by(2) {
         stream = stream * 31 + u32::from(frame.u16_be(at));
     }
     let stream = stream % BULK_SLOTS;
@@ -158,12 +167,12 @@ pub fn accepts(context: &TcContext) -> bool {
     };
     // SAFETY: helper without arguments.
     let now_ms = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000) as u32;
-    let is_big = is_gso || u16::from_be(frame.u16_be(INNER + 2)) > MAX_SMALL_LEN;
+    let is_big = is_gso || u16::from_be(frame.u16_be(INNER_FRAME + offset::LENGTH)) > MAX_SMALL_LEN;
     let before_ms = last_ms.get();
     if !is_big && now_ms.wrapping_sub(before_ms) > DRAIN_MS {
         return true;
     }
-    if is_leaf(vni, frame.u32_be(INNER + 16)) || clears_tunnel_gso() {
+    if is_leaf(vni, frame.u32_be(INNER_FRAME + offset::DESTINATION)) || clears_tunnel_gso() {
         return true;
     }
     if is_big && before_ms != now_ms {
@@ -208,10 +217,10 @@ pub fn decapsulate(context: &TcContext) -> Verdict {
     if !frame.has(L3 + ENCAP_LEN) {
         return Verdict::PASS;
     }
-    let remote = frame.u32_be(L3 + 12).to_be();
-    let destination_be = frame.u32_be(L3 + 16);
-    let vni = frame.u32_be(L3 + 32).to_be() >> 8;
-    let macs: [u8; 12] = core::array::from_fn(|at| frame.byte(L3 + 36 + at));
+    let remote = frame.u32_be(offset::SOURCE).to_be();
+    let destination_be = frame.u32_be(offset::DESTINATION);
+    let vni = frame.u32_be(offset::VNI).to_be() >> 8;
+    let macs: [u8; 12] = core::array::from_fn(|index| frame.byte(INNER_FRAME + index));
     // Drop a packet whose outer source is this node's own address, as the kernel would. `from_overlay` would
     // accept such a packet, because `PEERS` lists this node too.
     if remote.to_be() == destination_be {
@@ -219,7 +228,7 @@ pub fn decapsulate(context: &TcContext) -> Verdict {
     }
     // SAFETY, here and below: the buffer is per CPU, and nothing runs between this program and its tail call.
     let buffer = unsafe { &mut *buffer };
-    let is_for_task = is_mesh(vni) && macs[3] == MESH_FORWARD;
+    let is_for_task = is_mesh(vni) && macs[offset::MESH_KIND] == MESH_FORWARD;
     if destination_be == 0
         || destination_be != own_underlay_be()
         || (is_for_task && skb.load_into(0, &mut buffer.headers).is_err())
@@ -317,22 +326,22 @@ pub fn encapsulate(skb: &mut Skb, vni: u32, remote: u32) -> Verdict {
         source_port: source_port(skb),
         destination_port_be: data_port_be(),
     };
-    put(head, outer::SOURCE_PORT, stream.source_port.to_be_bytes());
+    put(head, offset::SOURCE_PORT, stream.source_port.to_be_bytes());
     // Leave neighbour resolution and fragmentation to the stack.
     let Some(hop) = next_hops.find(skb, stream, max_wire_length) else {
         return Verdict::UNDECIDED;
     };
-    head[..outer::ETHERTYPE].copy_from_slice(&hop.macs);
-    put(head, outer::ETHERTYPE, ETHERTYPE_IPV4.to_be_bytes());
+    head[..offset::ETHERTYPE].copy_from_slice(&hop.macs);
+    put(head, offset::ETHERTYPE, ETHERTYPE_IPV4.to_be_bytes());
     write_id(head, sent, skb.segments());
     write_ip(head, length, ecn(&inner), source_be, remote);
-    put(head, outer::DESTINATION_PORT, data_port_be().to_ne_bytes());
+    put(head, offset::DESTINATION_PORT, data_port_be().to_ne_bytes());
     // The UDP checksum stays zero, as RFC 7348 allows.
-    put(head, outer::UDP_LENGTH, (length - 20).to_be_bytes());
-    head[outer::VXLAN_FLAGS] = 8;
+    put(head, offset::UDP_LENGTH, (length - 20).to_be_bytes());
+    head[offset::VXLAN_FLAGS] = 8;
     let [_, vni @ ..] = vni.to_be_bytes();
-    put(head, outer::VNI, vni);
-    head[outer::INNER_FRAME..].copy_from_slice(&inner[..14]);
+    put(head, offset::VNI, vni);
+    head[INNER_FRAME..].copy_from_slice(&inner[..L3]);
     if skb.push_tunnel_headers(ENCAP_LEN).is_err() {
         return Verdict::UNDECIDED;
     }
@@ -356,22 +365,22 @@ fn max_wire_length(skb: &Skb, inner: &[u8; 16], total_length: u32) -> Option<u16
     if segment == 0 {
         return u16::try_from(total_length).ok();
     }
-    let is_plain = inner[12..15] == [0x08, 0x00, 0x45];
+    let is_plain = inner[offset::ETHERTYPE..offset::TOS] == [0x08, 0x00, 0x45];
     // Read the bytes from the IP header's protocol field up to the TCP header's data offset field.
-    let rest = skb.load::<24>(L3 + 9).ok()?;
+    let rest = skb.load::<24>(offset::PROTOCOL).ok()?;
     if !is_plain || rest[0] != TCP {
         return None;
     }
-    let header = u32::from(rest[23] >> 4) * 4;
+    let header = u32::from(rest[offset::TCP_DATA_OFFSET - offset::PROTOCOL] >> 4) * 4;
     u16::try_from(outer_length(L3 as u32 + 20 + header + segment)).ok()
 }
 
 /// The inner packet's ECN bits, which are copied to the outer header (RFC 6040).
 #[inline(always)]
 fn ecn(inner: &[u8; 16]) -> u8 {
-    match u16::from_be_bytes([inner[12], inner[13]]) {
-        ETHERTYPE_IPV4 => inner[15] & ECN_CE,
-        ETHERTYPE_IPV6 => inner[15] >> 4 & ECN_CE,
+    match u16::from_be_bytes([inner[offset::ETHERTYPE], inner[offset::ETHERTYPE + 1]]) {
+        ETHERTYPE_IPV4 => inner[offset::TOS] & ECN_CE,
+        ETHERTYPE_IPV6 => inner[offset::TOS] >> 4 & ECN_CE,
         _ => 0,
     }
 }
@@ -384,55 +393,35 @@ fn ecn(inner: &[u8; 16]) -> u8 {
 #[inline(always)]
 fn write_id(head: &mut [u8; L3 + ENCAP_LEN], sent: &mut u16, segments: u32) {
     let id = sent.wrapping_add(u16::from_be_bytes([
-        head[outer::SOURCE_PORT],
-        head[outer::SOURCE_PORT + 1],
+        head[offset::SOURCE_PORT],
+        head[offset::SOURCE_PORT + 1],
     ]));
-    put(head, outer::ID, id.to_be_bytes());
+    put(head, offset::ID, id.to_be_bytes());
     // Each segment of a GSO packet gets its own id.
     *sent = sent.wrapping_add(segments.max(1) as u16);
 }
 
 #[inline(always)]
 fn write_ip(head: &mut [u8; L3 + ENCAP_LEN], length: u16, ecn: u8, source_be: u32, remote: u32) {
-    head[outer::VERSION] = 0x45;
-    head[outer::TOS] = ecn;
-    put(head, outer::LENGTH, length.to_be_bytes());
-    head[outer::TTL] = 64;
-    head[outer::PROTOCOL] = UDP;
-    put(head, outer::CHECKSUM, [0, 0]);
-    put(head, outer::SOURCE, source_be.to_ne_bytes());
-    put(head, outer::DESTINATION, remote.to_be_bytes());
+    head[offset::VERSION] = 0x45;
+    head[offset::TOS] = ecn;
+    put(head, offset::LENGTH, length.to_be_bytes());
+    head[offset::TTL] = 64;
+    head[offset::PROTOCOL] = UDP;
+    put(head, offset::CHECKSUM, [0, 0]);
+    put(head, offset::SOURCE, source_be.to_ne_bytes());
+    put(head, offset::DESTINATION, remote.to_be_bytes());
     let mut total = 0;
-    for at in (outer::VERSION..outer::SOURCE_PORT).step_by(2) {
+    for at in (offset::VERSION..offset::SOURCE_PORT).step_by(2) {
         total += u32::from(u16::from_be_bytes([head[at], head[at + 1]]));
     }
-    put(head, outer::CHECKSUM, finish(total).to_be_bytes());
+    put(head, offset::CHECKSUM, finish(total).to_be_bytes());
 }
 
-/// Writes a header field. `offset` is a constant, so no bounds check remains.
+/// Writes a header field. `at` is a constant, so no bounds check remains.
 #[inline(always)]
-fn put<const N: usize>(head: &mut [u8; L3 + ENCAP_LEN], offset: usize, field: [u8; N]) {
-    head[offset..offset + N].copy_from_slice(&field);
-}
-
-/// The offsets of the fields in the outer Ethernet, IPv4, UDP and VXLAN headers.
-mod outer {
-    pub const ETHERTYPE: usize = 12;
-    pub const VERSION: usize = 14;
-    pub const TOS: usize = 15;
-    pub const LENGTH: usize = 16;
-    pub const ID: usize = 18;
-    pub const TTL: usize = 22;
-    pub const PROTOCOL: usize = 23;
-    pub const CHECKSUM: usize = 24;
-    pub const SOURCE: usize = 26;
-    pub const DESTINATION: usize = 30;
-    pub const SOURCE_PORT: usize = 34;
-    pub const DESTINATION_PORT: usize = 36;
-    pub const UDP_LENGTH: usize = 38;
-    pub const VXLAN_FLAGS: usize = 42;
-    pub const VNI: usize = 46;
-    pub const INNER_FRAME: usize = 50;
+fn put<const N: usize>(head: &mut [u8; L3 + ENCAP_LEN], at: usize, field: [u8; N]) {
+    head[at..at + N].copy_from_slice(&field);
 }
 
 /// Chooses the source port like the VXLAN device (`udp_flow_src_port` in Linux), from the default range. All

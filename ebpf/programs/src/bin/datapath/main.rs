@@ -25,6 +25,7 @@ mod flow_tables;
 mod flows;
 mod global_functions;
 mod gwbridge;
+mod header_offsets;
 mod headers;
 mod history;
 mod host;
