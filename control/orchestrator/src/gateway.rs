@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use skep_model::gateway::IMAGE;
 use skep_model::*;
 
-use super::network::host;
+use super::host_network::is_on_host;
 use super::state::*;
 use host_names::HostIndex;
 pub use host_names::stack_of;
@@ -217,7 +217,7 @@ pub fn routes(state: &ClusterState) -> Assignments {
         if labels.is_empty() || is_gateway(spec) {
             continue;
         }
-        let is_on_host = host::is_on_host(state, spec);
+        let is_on_host = is_on_host(state, spec);
         let network = network_of(state, spec).filter(|_| is_exposed(&labels, false));
         let conflict = is_on_host.then(|| host_network::port_conflict(spec, &mesh_ports));
         assignments.put(ExposedServiceAssignment {

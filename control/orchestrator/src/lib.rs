@@ -53,6 +53,7 @@ pub mod abandoned_joins;
 pub mod authorization;
 pub mod clock_skew;
 pub mod crash_loop;
+mod host_network;
 pub mod labels;
 pub mod lifecycle;
 pub mod network;

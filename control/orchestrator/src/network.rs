@@ -12,7 +12,6 @@ pub mod direct_paths;
 pub mod dns_zones;
 pub mod dynamic_ports;
 pub mod encryption;
-pub(crate) mod host;
 pub mod ingress_ipv6;
 pub mod interface_names;
 pub mod policy;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use crate::floating_ip::scope_of;
-use crate::network::host::is_host;
+use crate::host_network::is_host;
 use crate::state::ClusterState;
 
 /// The address of a task on the network `host`. `None` if the task predates the service's move to `host`, or

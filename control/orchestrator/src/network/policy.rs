@@ -11,9 +11,9 @@ use skep_model::*;
 use crate::errors::{failed_precondition, invalid};
 use crate::floating_ip::scope_of;
 use crate::gateway::{is_gateway, stack_of};
+use crate::host_network::is_on_host;
 use crate::labels;
 use crate::network::allow_list::AllowLists;
-use crate::network::host::is_on_host;
 use crate::network::unmatched_peers;
 use crate::state::{By, ClusterState, has_ended, networks_of, uses_ingress};
 

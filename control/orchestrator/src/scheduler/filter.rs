@@ -13,8 +13,9 @@ use skep_model::*;
 use super::node_info::{NodeInfo, reserved, reserved_generic};
 use crate::constraint::{self, Constraint, fits_platform};
 use crate::data_rules::{DataRules, Obstacle};
+use crate::host_network::is_on_host;
 use crate::host_ports::host_ports;
-use crate::network::{connectivity, host};
+use crate::network::connectivity;
 use crate::spare_images::Copies;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
@@ -175,7 +176,7 @@ impl<'a> TaskFilters<'a> {
     pub fn may_conflict(&self, info: &NodeInfo) -> bool {
         let service = || self.state.services.get(self.service_id);
         info.replaced_tasks(self.service_id) > 0
-            && service().is_some_and(|service| host::is_on_host(self.state, &service.spec))
+            && service().is_some_and(|service| is_on_host(self.state, &service.spec))
     }
 
     /// After a failed pull, a node that has the image is better than an even spread.
