@@ -30,7 +30,8 @@ const REQUESTS: usize = 600;
 /// The number of valid requests that schemathesis generates for each operation. It generates as many invalid
 /// ones.
 const CASES_PER_OPERATION: u32 = 4;
-const GENERATION_TIMEOUT: Duration = Duration::from_secs(180);
+/// Only ends a generator that hangs. Generation needs the CPU, and gets a small share of it beside other layers.
+const GENERATION_TIMEOUT: Duration = Duration::from_mins(20);
 /// The run stops after this many failures.
 const MAX_FAILURES: usize = 10;
 /// Paths that would destroy the swarm, for example by a forced init.
