@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{
-    EventsOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptionsBuilder,
+    ListContainersOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptionsBuilder,
 };
 use futures_util::StreamExt;
 
-use super::{Engine, EngineError, WRITE_TIMEOUT, engine_error, ignore_not_found, with_timeout};
+use super::{Engine, EngineError, WRITE_TIMEOUT, ignore_not_found, with_timeout};
 use crate::core::image_ledger::{Listing, Tags};
 use crate::pulled_images::{PulledImages, now};
 
@@ -39,20 +39,14 @@ impl Engine {
     /// Drops each image from the ledger that a user pulls, loads or tags, and signals removals. Returns
     /// when the Engine stops.
     pub async fn follow_image_events(&self, pulled: &PulledImages) -> Result<(), EngineError> {
-        let docker = self.client("follow events of", "the Docker Engine")?;
         let filters = HashMap::from([
             ("type", vec!["image"]),
             ("event", vec!["pull", "load", "tag", "untag", "delete"]),
         ]);
         // The Engine still has its last events from the time when the agent was away.
-        let options = EventsOptionsBuilder::default()
-            .filters(&filters)
-            .since("1")
-            .build();
-        let mut events = docker.events(Some(options));
+        let mut events = self.follow(&filters, Some("1"))?;
         while let Some(event) = events.next().await {
-            let event =
-                event.map_err(|source| engine_error("follow events of", "the Docker Engine", source))?;
+            let event = event?;
             if matches!(event.action.as_deref(), Some("untag" | "delete")) {
                 pulled.removed.notify_one();
                 continue;
