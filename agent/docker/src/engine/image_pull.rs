@@ -60,16 +60,14 @@ impl Engine {
 
     /// Returns `None` if the node does not have the image.
     pub async fn inspect_image(&self, image: &str) -> Result<Option<ImageInspect>, EngineError> {
+        if_exists(self.inspect_present_image(image).await)
+    }
+
+    /// Like [`Engine::inspect_image`], but a missing image is an error.
+    pub(super) async fn inspect_present_image(&self, image: &str) -> Result<ImageInspect, EngineError> {
         let docker = self.client("inspect image", image)?;
-        if_exists(
-            with_timeout(
-                "inspect image",
-                image,
-                INSPECT_TIMEOUT,
-                docker.inspect_image(image),
-            )
-            .await,
-        )
+        let call = docker.inspect_image(image);
+        with_timeout("inspect image", image, INSPECT_TIMEOUT, call).await
     }
 
     /// Pulls an image, and records it in the ledger. `auth` is the service's `X-Registry-Auth`. `idle_timeout` is

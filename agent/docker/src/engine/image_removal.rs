@@ -3,9 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{
-    ListContainersOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptionsBuilder,
-};
+use bollard::query_parameters::{ListImagesOptionsBuilder, RemoveImageOptionsBuilder};
 use futures_util::StreamExt;
 
 use super::{Engine, EngineError, WRITE_TIMEOUT, ignore_not_found, with_timeout};
@@ -62,11 +60,7 @@ impl Engine {
 
     /// The ids of the images of all containers, also of stopped ones.
     pub async fn images_of_containers(&self) -> Result<BTreeSet<String>, EngineError> {
-        let docker = self.client("list", "containers")?;
-        let options = ListContainersOptionsBuilder::default().all(true).build();
-        let containers = self
-            .read("list", "containers", docker.list_containers(Some(options)))
-            .await?;
+        let containers = self.list(true, None).await?;
         Ok(containers
             .into_iter()
             .filter_map(|container| container.image_id)

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bollard::models::{ContainerCreateBody, ContainerSummary, HostConfig};
 
 use super::create::{CreateParams, label};
-use super::{Engine, EngineError, INSPECT_TIMEOUT, with_timeout};
+use super::{Engine, EngineError};
 
 /// The name of the container that shows an image's volumes. With one name, each probe removes the container that an
 /// interrupted probe has left.
@@ -15,14 +15,7 @@ const PROBE: &str = "skep-image-probe";
 impl Engine {
     /// Returns the image's id and its `VOLUME` paths.
     pub async fn image_volumes(&self, image: &str) -> Result<(String, Vec<String>), EngineError> {
-        let docker = self.client("inspect image", image)?;
-        let found = with_timeout(
-            "inspect image",
-            image,
-            INSPECT_TIMEOUT,
-            docker.inspect_image(image),
-        )
-        .await?;
+        let found = self.inspect_present_image(image).await?;
         let volumes = found.config.and_then(|config| config.volumes);
         Ok((found.id.unwrap_or_default(), volumes.unwrap_or_default()))
     }
