@@ -8,6 +8,7 @@ use skep_common::socket_table::Socket;
 use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_host::error_format::chain;
 
+use crate::core::ports::{Port, protocol_name};
 use crate::core::proc_net_tcp::{exposed_ports, servers};
 use crate::io::{namespace, tcp_diag};
 
@@ -37,8 +38,22 @@ pub fn read_servers(table: &str) -> Result<Vec<Socket>, FileError> {
 ///
 /// # Errors
 /// When the table cannot be read.
-pub fn read_server_ports(table: &str) -> Result<BTreeSet<u16>, FileError> {
+fn read_server_ports(table: &str) -> Result<BTreeSet<u16>, FileError> {
     Ok(exposed_ports(&read_servers(table)?))
+}
+
+/// Returns all ports that accept clients from outside the calling thread's namespace, for the protocols of
+/// `ports`. `family` is the suffix of the socket tables: "" for IPv4, or "6".
+///
+/// # Errors
+/// When a table cannot be read.
+pub fn read_listening(ports: &BTreeSet<Port>, family: &str) -> Result<BTreeSet<Port>, FileError> {
+    let mut listening = BTreeSet::new();
+    for protocol in BTreeSet::from_iter(ports.iter().map(|port| port.protocol)) {
+        let numbers = read_server_ports(&format!("{}{family}", protocol_name(protocol)))?;
+        listening.extend(numbers.into_iter().map(|number| Port { protocol, number }));
+    }
+    Ok(listening)
 }
 
 /// Returns the TCP ports that accept clients from outside the namespace, in either family.

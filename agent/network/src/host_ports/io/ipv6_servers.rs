@@ -9,11 +9,11 @@ use std::path::Path;
 use skep_common::FileError;
 
 use crate::core::endpoint::Endpoints;
-use crate::core::ports::{Port, protocol_name};
+use crate::core::ports::Port;
 use crate::host_ports::core::ipv6::{Ipv6Forward, Ipv6Server, container_ports, forwards, routed_addresses};
 use crate::io::listener_watch::{Containers, ListenerWatch};
 use crate::io::namespace;
-use crate::io::server_sockets::read_server_ports;
+use crate::io::server_sockets::read_listening;
 
 /// A global unicast address that stands for outside clients. Nothing is sent to it.
 const OUTSIDE: Ipv6Addr = Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1);
@@ -55,12 +55,7 @@ fn find_server(path: &Path, ports: &BTreeSet<Port>) -> Result<Option<Ipv6Server>
         let Ok(IpAddr::V6(address)) = source_address() else {
             return Ok(None);
         };
-        let mut listening = BTreeSet::new();
-        for protocol in BTreeSet::from_iter(ports.iter().map(|port| port.protocol)) {
-            let numbers = read_server_ports(&format!("{}6", protocol_name(protocol)))?;
-            listening.extend(numbers.into_iter().map(|number| Port { protocol, number }));
-        }
-        let ports = &listening & ports;
+        let ports = &read_listening(ports, "6")? & ports;
         Ok(Some(Ipv6Server { address, ports }))
     })?
 }

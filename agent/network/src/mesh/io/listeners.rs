@@ -5,9 +5,9 @@ use std::path::Path;
 
 use skep_common::FileError;
 
-use crate::core::ports::{Port, protocol_name};
+use crate::core::ports::Port;
 use crate::io::namespace;
-use crate::io::server_sockets::read_server_ports;
+use crate::io::server_sockets::read_listening;
 
 /// Returns the subset of `ports` for which the container has an IPv4 socket, but no IPv6 socket.
 ///
@@ -15,16 +15,7 @@ use crate::io::server_sockets::read_server_ports;
 /// When the namespace cannot be entered, or its socket tables cannot be read.
 pub fn ipv4_only_ports(namespace: &Path, ports: &BTreeSet<Port>) -> Result<BTreeSet<Port>, FileError> {
     namespace::run_at_path(namespace, || {
-        let mut found = BTreeSet::new();
-        for protocol in BTreeSet::from_iter(ports.iter().map(|port| port.protocol)) {
-            let table = protocol_name(protocol);
-            let mut numbers = read_server_ports(table)?;
-            numbers.retain(|&number| ports.contains(&Port { protocol, number }));
-            if !numbers.is_empty() {
-                let ipv6 = read_server_ports(&format!("{table}6"))?;
-                found.extend(numbers.difference(&ipv6).map(|&number| Port { protocol, number }));
-            }
-        }
-        Ok(found)
+        let ipv4 = &read_listening(ports, "")? & ports;
+        Ok(&ipv4 - &read_listening(&ipv4, "6")?)
     })?
 }

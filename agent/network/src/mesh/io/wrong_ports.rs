@@ -8,11 +8,11 @@ use skep_model::Assignments;
 use tokio::time::Instant;
 
 use crate::core::endpoint::ConnectedEndpoint;
-use crate::core::ports::{Port, protocol_name};
+use crate::core::ports::Port;
 use crate::core::problems::Problems;
 use crate::io::listener_watch::{Containers, ListenerWatch};
 use crate::io::namespace;
-use crate::io::server_sockets::read_server_ports;
+use crate::io::server_sockets::read_listening;
 use crate::mesh::core::ipv6::backends;
 use crate::mesh::core::wrong_ports::{History, is_checked};
 
@@ -66,14 +66,7 @@ impl WrongPorts {
 /// Returns all ports on which a container accepts clients, for the protocols of `targets`.
 fn listening_ports(namespace: &Path, targets: &BTreeSet<Port>) -> Result<BTreeSet<Port>, FileError> {
     namespace::run_at_path(namespace, || {
-        let mut ports = BTreeSet::new();
-        for protocol in BTreeSet::from_iter(targets.iter().map(|port| port.protocol)) {
-            for family in ["", "6"] {
-                let numbers = read_server_ports(&format!("{}{family}", protocol_name(protocol)))?;
-                ports.extend(numbers.into_iter().map(|number| Port { protocol, number }));
-            }
-        }
-        Ok(ports)
+        Ok(&read_listening(targets, "")? | &read_listening(targets, "6")?)
     })?
 }
 
