@@ -1,7 +1,7 @@
 //! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes floating
 //! IPs from the node's own addresses. `core/interfaces.rs` uses the results.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::AddressFamily;
@@ -95,10 +95,15 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
     }
     add_next_hops(&route.attributes, snapshot);
     if header.destination_prefix_length == 0 && header.kind == RouteType::Unicast {
-        let interfaces = read_hops(route).into_iter().map(|(interface, _)| interface);
-        snapshot.default_routes_v6.extend(interfaces);
-        for (interface, router) in read_routers_v6(route) {
-            snapshot.routers_v6.entry(interface).or_insert(router);
+        let hops = read_hops_with(route, |address| match address {
+            RouteAddress::Inet6(address) => Some(*address),
+            _ => None,
+        });
+        for (interface, router) in hops {
+            snapshot.default_routes_v6.insert(interface);
+            if let Some(router) = router {
+                snapshot.routers_v6.entry(interface).or_insert(router);
+            }
         }
     }
     if header.table == libc::RT_TABLE_MAIN && header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL) {
@@ -108,30 +113,6 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
         });
         snapshot.own_routes_v6.extend(destinations);
     }
-}
-
-/// Returns the routers of an IPv6 route, each with its interface index.
-fn read_routers_v6(route: &RouteMessage) -> Vec<(u32, Ipv6Addr)> {
-    let read = |interface: u32, attributes: &[RouteAttribute]| {
-        attributes.iter().find_map(|attribute| match attribute {
-            RouteAttribute::Gateway(RouteAddress::Inet6(address)) => Some((interface, *address)),
-            _ => None,
-        })
-    };
-    let mut routers = Vec::new();
-    for attribute in &route.attributes {
-        match attribute {
-            RouteAttribute::Oif(index) => routers.extend(read(*index, &route.attributes)),
-            RouteAttribute::MultiPath(hops) => {
-                routers.extend(
-                    hops.iter()
-                        .filter_map(|hop| read(hop.interface_index, &router_attributes(hop))),
-                );
-            }
-            _ => {}
-        }
-    }
-    routers
 }
 
 /// Returns the router of one of several next hops, in the form that a route with one next hop has.
@@ -164,16 +145,27 @@ fn add_next_hops(attributes: &[RouteAttribute], snapshot: &mut Snapshot) {
 
 /// Returns the next hops of a route, each as an interface index and an optional IPv4 router.
 pub fn read_hops(route: &RouteMessage) -> Vec<(u32, Option<Ipv4Addr>)> {
+    read_hops_with(route, |address| match address {
+        RouteAddress::Inet(address) => Some(*address),
+        _ => None,
+    })
+}
+
+/// Like [`read_hops`], but with the routers that `read_router` accepts.
+fn read_hops_with<A>(
+    route: &RouteMessage,
+    read_router: fn(&RouteAddress) -> Option<A>,
+) -> Vec<(u32, Option<A>)> {
     let mut interface = None;
     let mut router = None;
     let mut hops = Vec::new();
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Oif(index) => interface = Some(*index),
-            RouteAttribute::Gateway(RouteAddress::Inet(address)) => router = Some(*address),
+            RouteAttribute::Gateway(address) => router = read_router(address),
             RouteAttribute::MultiPath(next) => hops.extend(next.iter().map(|hop| {
                 let router = hop.attributes.iter().find_map(|attribute| match attribute {
-                    RouteNextHopAttribute::Gateway(RouteAddress::Inet(address)) => Some(*address),
+                    RouteNextHopAttribute::Gateway(address) => read_router(address),
                     _ => None,
                 });
                 (hop.interface_index, router)
