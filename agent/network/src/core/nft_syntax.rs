@@ -6,13 +6,13 @@ use std::fmt::Display;
 use ipnet::IpNet;
 use skep_ebpf_loader::{GATEWAY_MAC, Protocol};
 
+use crate::core::endpoint::format_mac;
 use crate::core::ports::{Port, protocol_name, ranges};
 
 /// Matches the packets on `docker_gwbridge` that a container has sent to its gateway. The data plane sets this
 /// source MAC address on no other packet.
 pub fn for_gateway() -> String {
-    let mac = GATEWAY_MAC.map(|byte| format!("{byte:02x}")).join(":");
-    format!("ether saddr {mac}")
+    format!("ether saddr {}", format_mac(GATEWAY_MAC))
 }
 
 /// Returns the commands that delete a table if it exists. `table` includes the family, as in `inet skep`. The

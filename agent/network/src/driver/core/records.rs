@@ -19,7 +19,7 @@ use skep_docker::engine::gwbridge::GwbridgeSpec;
 use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, NetworkId, v4};
 
 use crate::bridges::core::gwbridge::Bridges;
-use crate::core::endpoint::{ConnectedEndpoint, mac};
+use crate::core::endpoint::{ConnectedEndpoint, format_mac, mac};
 use crate::core::ports::PortRecord;
 use crate::links::core::interfaces::{NAME_PREFIX, Snapshot};
 
@@ -253,7 +253,7 @@ impl DriverRecords {
         };
         self.endpoints.insert(request.endpoint_id.clone(), record);
         let mac_address = if requested.mac_address.is_empty() {
-            mac_text(address)
+            format_mac(mac(address))
         } else {
             String::new()
         };
@@ -545,10 +545,6 @@ fn join_response(
         // networks.
         disable_gateway_service: network.internal,
     }
-}
-
-fn mac_text(address: Ipv4Addr) -> String {
-    mac(address).map(|byte| format!("{byte:02x}")).join(":")
 }
 
 /// Whether the task with this address is also on a network in which the local Engine assigns the addresses.

@@ -11,6 +11,7 @@ use skep_failover::AddressProbe;
 use skep_model::FloatingIpAssignment;
 use skep_model::api::ingress::AddressUse;
 
+use crate::core::endpoint::format_mac;
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::core::announce::address_probe;
 use crate::floating_ip::core::placement::{Interface, choose_interface};
@@ -158,8 +159,4 @@ pub(super) fn is_conflict(
 
 fn describe_sender(reply: &Reply) -> String {
     format!("the host with the MAC address {}", format_mac(reply.mac))
-}
-
-pub(super) fn format_mac(mac: [u8; 6]) -> String {
-    mac.map(|byte| format!("{byte:02x}")).join(":")
 }

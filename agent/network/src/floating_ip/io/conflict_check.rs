@@ -14,10 +14,11 @@ use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::core::endpoint::format_mac;
 use crate::floating_ip::LocalFloatingIps;
 use crate::floating_ip::core::announce::unicast_answer_probe;
 use crate::floating_ip::core::placement::{Interface, Placement};
-use crate::floating_ip::io::address_probe::{format_mac, is_conflict};
+use crate::floating_ip::io::address_probe::is_conflict;
 use crate::floating_ip::io::raw_socket::{NeighbourSockets, RawSocketError};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
