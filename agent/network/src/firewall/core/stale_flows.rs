@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use skep_common::address::wildcard;
 use skep_ebpf_loader::{MESH_ADDRESS_V6, Protocol, Tables};
 
 use crate::core::constants::{MESH_ADDRESS, RESOLVER};
@@ -171,10 +172,7 @@ impl<'a> Change<'a> {
     /// Whether packets to `dialed` must no longer go to `target`.
     fn misleads(&self, dialed: SocketAddr, target: SocketAddr) -> bool {
         let port = dialed.port();
-        let wildcard = match dialed {
-            SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-            SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-        };
+        let wildcard = wildcard(dialed.ip());
         let is_changed = [dialed.ip(), wildcard]
             .into_iter()
             .any(|address| self.changed.contains(&SocketAddr::new(address, port)));
