@@ -12,7 +12,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -354,10 +354,7 @@ impl Instance {
                 drop(fs::remove_dir(entry.path()));
             }
         }
-        let nanos = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_nanos();
+        let nanos = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         let path = dir.join(format!("{INSTANCE_PREFIX}{nanos}"));
         fs::create_dir(&path).map(|()| Instance { path, instances })
     }

@@ -14,7 +14,7 @@
 //! have changed (`delta.rs`).
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -253,10 +253,7 @@ pub fn expect_response(conn: &Connection, response: &Body) -> Result<(), Error> 
 }
 
 fn time_ago(duration: Duration) -> Option<Time> {
-    let time = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .ok()?
-        .checked_sub(duration)?;
+    let time = UNIX_EPOCH.elapsed().ok()?.checked_sub(duration)?;
     Some(Time {
         seconds: time.as_secs().try_into().ok()?,
         nanos: time.subsec_nanos(),

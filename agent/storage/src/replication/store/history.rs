@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use crate::core::blocks::SPAN_SIZE;
 use crate::core::standby_index::{Id, Index};
@@ -168,14 +168,12 @@ fn journal_bytes(run: &Range<u64>) -> u64 {
 
 /// The standby's clock, in nanoseconds since 1970.
 pub fn now_ns() -> i64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    let elapsed = UNIX_EPOCH.elapsed();
     elapsed.map_or(0, |time| time.as_nanos().try_into().unwrap_or(i64::MAX))
 }
 
 fn now_secs() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs())
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
 }
 
 /// Returns the ranges clipped to `size`, sorted and merged.
