@@ -28,8 +28,8 @@ use crate::rpc::wire::logs_client::LogsClient;
 use crate::rpc::wire::membership_client::MembershipClient;
 use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
 use crate::rpc::wire::{
-    ImageList, JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk,
-    TunnelRequest, VolumeNameList,
+    ImageList, JoinRequest, LogChunk, LogRequest, MembershipResponse, ProposeResponse, RenewRequest,
+    TunnelChunk, TunnelRequest, VolumeNameList,
 };
 
 /// Timeout of a call. It equals the time that a manager waits for a new leader.
@@ -149,71 +149,70 @@ impl NodeClient {
         }
     }
 
+    /// Makes a call that proposes a change. Fails if the leader's state machine refuses the change.
+    async fn propose<Q: Clone, F>(
+        &self,
+        request: Q,
+        call: impl Fn(Channel, Request<Q>) -> F,
+    ) -> Result<Applied, ClientError>
+    where
+        F: Future<Output = Result<tonic::Response<ProposeResponse>, Status>>,
+    {
+        let applied = self.call(CALL_TIMEOUT, request, |channel, request| {
+            let reply = call(channel, request);
+            async { Ok(reply.await?.into_inner().applied) }
+        });
+        let applied: Applied = applied.await?;
+        match applied.rejection {
+            Some(refused) => Err(ClientError::Refused(refused)),
+            None => Ok(applied),
+        }
+    }
+
     /// Reserves an address for a standalone container. The manager takes `node_id` from the certificate.
     pub async fn create_attachment(&self, request: CreateAttachment) -> Result<Applied, ClientError> {
-        let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
-            let reply = ControlClient::new(channel).create_attachment(request).await?;
-            Ok(reply.into_inner().applied)
-        });
-        applied_result(applied.await?)
+        let call = |channel, request| async { ControlClient::new(channel).create_attachment(request).await };
+        self.propose(request, call).await
     }
 
     /// Reports the status of an address reservation, or releases it.
     pub async fn update_attachment(&self, request: UpdateAttachment) -> Result<Applied, ClientError> {
-        let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
-            let reply = ControlClient::new(channel).update_attachment(request).await?;
-            Ok(reply.into_inner().applied)
-        });
-        applied_result(applied.await?)
+        let call = |channel, request| async { ControlClient::new(channel).update_attachment(request).await };
+        self.propose(request, call).await
     }
 
     /// Reports this node's progress in a volume move. The manager takes `node_id` from the certificate. Safe
     /// to retry.
     pub async fn report_move(&self, report: ReportMove) -> Result<(), ClientError> {
-        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
-            let reply = ControlClient::new(channel).report_move(request).await?;
-            Ok(reply.into_inner().applied)
-        });
-        applied_result(applied.await?).map(|_| ())
+        let call = |channel, request| async { ControlClient::new(channel).report_move(request).await };
+        self.propose(report, call).await.map(|_| ())
     }
 
     /// Reports on a volume job, such as a backup or a restore. The manager takes `node_id` from the
     /// certificate. Safe to retry.
     pub async fn report_volume_job(&self, report: ReportVolumeJob) -> Result<(), ClientError> {
-        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
-            let reply = ControlClient::new(channel).report_volume_job(request).await?;
-            Ok(reply.into_inner().applied)
-        });
-        applied_result(applied.await?).map(|_| ())
+        let call = |channel, request| async { ControlClient::new(channel).report_volume_job(request).await };
+        self.propose(report, call).await.map(|_| ())
     }
 
     /// Reports this node's volumes. The manager takes `node_id` from the certificate. Safe to retry.
     pub async fn report_volumes(&self, report: ReportVolumes) -> Result<(), ClientError> {
-        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
-            let reply = ControlClient::new(channel).report_volumes(request).await?;
-            Ok(reply.into_inner().applied)
-        });
-        applied_result(applied.await?).map(|_| ())
+        let call = |channel, request| async { ControlClient::new(channel).report_volumes(request).await };
+        self.propose(report, call).await.map(|_| ())
     }
 
     /// Reports this node's status in a volume replication. The manager takes `node_id` from the certificate.
     /// Safe to retry.
     pub async fn report_replication(&self, report: ReportReplication) -> Result<(), ClientError> {
-        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
-            let reply = ControlClient::new(channel).report_replication(request).await?;
-            Ok(reply.into_inner().applied)
-        });
-        applied_result(applied.await?).map(|_| ())
+        let call = |channel, request| async { ControlClient::new(channel).report_replication(request).await };
+        self.propose(report, call).await.map(|_| ())
     }
 
     /// Reports this node's status as the holder or a witness of a volume lease. The manager takes `node_id`
     /// from the certificate. Safe to retry.
     pub async fn report_lease(&self, report: ReportLease) -> Result<(), ClientError> {
-        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
-            let reply = ControlClient::new(channel).report_lease(request).await?;
-            Ok(reply.into_inner().applied)
-        });
-        applied_result(applied.await?).map(|_| ())
+        let call = |channel, request| async { ControlClient::new(channel).report_lease(request).await };
+        self.propose(report, call).await.map(|_| ())
     }
 
     /// Requests a new certificate for this node, using the old certificate to authenticate. The old
@@ -470,12 +469,5 @@ fn membership_result(reply: MembershipResponse) -> Result<(), ClientError> {
     match reply.refused {
         Some(refused) => Err(ClientError::Refused(refused)),
         None => Ok(()),
-    }
-}
-
-fn applied_result(applied: Applied) -> Result<Applied, ClientError> {
-    match applied.rejection {
-        Some(refused) => Err(ClientError::Refused(refused)),
-        None => Ok(applied),
     }
 }
