@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use skep_common::chain;
+use skep_common::{chain, watch_channel};
 use skep_manager::{Leader, Manager};
 use skep_model::api::ingress::FloatingIpStatusList;
 use skep_model::{NodeId, NodeUsageStats};
@@ -178,13 +178,7 @@ async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>
             routes: api.daemon.routes(),
             active_nodes: active_nodes(&api.daemon.floating_ips()),
         };
-        sender.send_if_modified(|old| {
-            let is_new = old.as_deref() != Some(&new);
-            if is_new {
-                *old = Some(Arc::new(new));
-            }
-            is_new
-        });
+        watch_channel::publish(sender, Some(Arc::new(new)));
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,7 +1,6 @@
 //! Serves `POST /skep/ui`, which turns the dashboard (crate `agent/dashboard/`) on or off.
 //! `control/orchestrator/src/dashboard_settings.rs` defines the settings.
 
-use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_manager::{Manager, dashboard_cert};
 use skep_model::api::EmptyResponse;
@@ -17,7 +16,7 @@ use skep_orchestrator::state::{ClusterState, node_name};
 
 use crate::Api;
 use crate::daemon::ApiError;
-use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
+use crate::response::{ApiResult, bad_request, internal, ok, read_skep_json};
 use crate::swarm::set_labels;
 
 pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
@@ -45,10 +44,8 @@ async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(
     let managers = state.nodes.values().filter(|node| node.raft_id != 0);
     let names = managers.flat_map(|node| [node_name(node).to_string(), node.address.clone()]);
     let loopback_names = ["localhost", "127.0.0.1", "::1"].map(String::from);
-    let pem = dashboard_cert::certificate(loopback_names.into_iter().chain(names)).map_err(|error| {
-        let text = format!("create the dashboard's certificate: {error}");
-        api_error(StatusCode::INTERNAL_SERVER_ERROR, text)
-    })?;
+    let pem = dashboard_cert::certificate(loopback_names.into_iter().chain(names))
+        .map_err(|error| internal(format!("create the dashboard's certificate: {error}")))?;
     let change = CreateSecretOrConfig {
         kind: SecretOrConfigKind::Secret.into(),
         id: object_id(rand::random()).into(),

@@ -122,10 +122,7 @@ pub async fn remove(api: &Api, reference: &str) -> ApiResult {
 pub async fn update(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let request: UpdateFloatingIpRequest = read_skep_json(body).await?;
     if request == UpdateFloatingIpRequest::default() {
-        return Err(api_error(
-            StatusCode::BAD_REQUEST,
-            "name an option to change".to_string(),
-        ));
+        return Err(bad_request("name an option to change"));
     }
     let manager = require_manager(api.daemon.membership())?;
     let (_, address) = lookup(&manager, |state| name_lookup::floating_ip(state, reference)).await?;

@@ -306,7 +306,7 @@ fn target_uri(call: &ApiRequest, path: &str) -> Result<Uri, ApiError> {
         query => format!("{version}{path}?{query}"),
     };
     text.parse()
-        .map_err(|error| api_error(StatusCode::BAD_REQUEST, format!("{text}: {error}")))
+        .map_err(|error| bad_request(format!("{text}: {error}")))
 }
 
 /// The uid of the requesting user, if known.
@@ -323,8 +323,7 @@ pub(super) fn local_node_name(api: &Api, manager: &Manager) -> String {
         return String::new();
     };
     let state = manager.state().borrow().clone();
-    let local_node = state.nodes.get(&member.node_id);
-    local_node.map_or(member.node_id.into(), |node| node_name(node).to_string())
+    state.name_of_node(&member.node_id).to_string()
 }
 
 /// The command line of an exec request. Validation is left to the other node.

@@ -8,6 +8,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, HeaderValue, PRAGMA};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use skep_common::chain;
+use skep_orchestrator::constraint::normalize_arch;
 use tokio::time::timeout;
 
 use crate::Api;
@@ -94,7 +95,7 @@ pub async fn version(api: &Api) -> ApiResult {
                 "Platform": {"Name": "Skep"},
                 "Version": own,
                 "Os": "linux",
-                "Arch": go_arch(),
+                "Arch": normalize_arch(std::env::consts::ARCH),
                 "Components": [],
             })
         }
@@ -109,14 +110,6 @@ pub async fn version(api: &Api) -> ApiResult {
         components.push(skep);
     }
     ok(&version)
-}
-
-fn go_arch() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 /// Serves `/info`: the Engine's response, with Skep's `Swarm` section.
