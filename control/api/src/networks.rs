@@ -33,10 +33,10 @@ use crate::io::engine::read_json_response;
 use crate::overlay_lookup::{
     find_overlay, find_overlay_by_prefix, known_networks, manager_for_scope, used_networks,
 };
-use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response, take_body};
+use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::response::{
     ApiResult, api_error, bad_request, empty, filters, json as json_response, not_implemented, ok,
-    parse_json, require_manager, rpc_error,
+    parse_json, read_bytes, require_manager, rpc_error,
 };
 use crate::{Api, label_checks};
 
@@ -99,8 +99,8 @@ fn matches_filters(overlay: &NetworkAssignment, filters: &Filters, used: &dyn Fn
         })
 }
 
-async fn create(api: &Api, call: ApiRequest) -> ApiResult {
-    let (call, bytes) = take_body(call).await?;
+async fn create(api: &Api, mut call: ApiRequest) -> ApiResult {
+    let bytes = read_bytes(call.request.body_mut()).await?;
     let mut request: NetworkSpec = parse_json(&bytes)?;
     label_checks::check_network(api, &request)?;
     let taken = || {

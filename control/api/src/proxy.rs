@@ -18,7 +18,7 @@ use crate::Api;
 use crate::core::version::{ApiVersion, for_engine};
 use crate::daemon::ApiError;
 use crate::io::engine::EngineError;
-use crate::response::{ApiResult, Body, empty_body, read_bytes};
+use crate::response::{ApiResult, Body, empty_body};
 
 /// A request with its target split into version, path and query.
 pub struct ApiRequest {
@@ -206,9 +206,4 @@ pub async fn copy_both_ways(
     copy_bidirectional_with_sizes(a, b, BUFFER_SIZE, BUFFER_SIZE)
         .await
         .map(drop)
-}
-
-pub(super) async fn take_body(mut call: ApiRequest) -> Result<(ApiRequest, Bytes), ApiError> {
-    let bytes = read_bytes(call.request.body_mut()).await?;
-    Ok((call, bytes))
 }

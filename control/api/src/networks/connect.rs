@@ -11,12 +11,12 @@ use crate::containers::{self, default_route};
 use crate::core::container_request::{self, NewAttachment};
 use crate::daemon::ApiError;
 use crate::overlay_lookup::{find_overlay, known_networks};
-use crate::proxy::{ApiRequest, proxy_with_body, stream_response, take_body};
-use crate::response::{ApiResult, api_error, bad_request, json as json_response, parse_json};
+use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
+use crate::response::{ApiResult, api_error, bad_request, json as json_response, parse_json, read_bytes};
 
 /// Connects a container to an overlay as an attachment of the swarm.
-pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {
-    let (mut call, bytes) = take_body(call).await?;
+pub async fn connect(api: &Api, reference: &str, mut call: ApiRequest) -> ApiResult {
+    let bytes = read_bytes(call.request.body_mut()).await?;
     let mut body: Value = parse_json(&bytes)?;
     container_request::normalize_connect_keys(&mut body);
     let target = containers::resolve_overlay(api, reference).await?;
@@ -117,8 +117,8 @@ async fn finish_connect(
     }
 }
 
-pub async fn disconnect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {
-    let (mut call, bytes) = take_body(call).await?;
+pub async fn disconnect(api: &Api, reference: &str, mut call: ApiRequest) -> ApiResult {
+    let bytes = read_bytes(call.request.body_mut()).await?;
     let local_networks = known_networks(api.daemon.as_ref());
     let Some((overlay, engine_id)) = find_overlay(&local_networks, reference)
         .or_else(|| local_networks.by_prefix(reference).next())
