@@ -203,16 +203,18 @@ pub fn ok(value: &impl Serialize) -> ApiResult {
     json(StatusCode::OK, value)
 }
 
+/// Responds with JSON that is already encoded.
+pub fn ok_encoded(bytes: impl Into<Bytes>) -> ApiResult {
+    let body = full_body(bytes);
+    Ok(with_content_type(StatusCode::OK, "application/json", body))
+}
+
 /// Responds with a JSON array. Encodes one item at a time, so that a long list is not in memory twice.
 pub fn json_array(items: impl Iterator<Item = impl Serialize>) -> ApiResult {
     let mut bytes = Vec::new();
     serde::Serializer::collect_seq(&mut serde_json::Serializer::new(&mut bytes), items)
         .map_err(|error| internal(format!("encoding the response: {error}")))?;
-    Ok(with_content_type(
-        StatusCode::OK,
-        "application/json",
-        full_body(bytes),
-    ))
+    ok_encoded(bytes)
 }
 
 pub fn empty(status: StatusCode) -> ApiResult {

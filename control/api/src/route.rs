@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request};
 use serde::Serialize;
 use skep_model::SecretOrConfigKind;
 use skep_model::api::EmptyResponse;
@@ -15,7 +15,7 @@ use crate::core::version;
 use crate::daemon::page_not_found;
 use crate::proxy::{ApiRequest, is_grpc, proxy_grpc, proxy_request};
 use crate::remote_containers::{self, Caller, caller_uid};
-use crate::response::{ApiResult, full_body, ok, require_manager, with_content_type};
+use crate::response::{ApiResult, ok, ok_encoded, require_manager};
 use crate::{
     Api, cleanup, containers, cron, dashboard_stream, dashboard_switch, deny_list, direct_paths, dns_zones,
     events, explain, flow_history, flows, gateway, ingress, join_tokens, local_images, logs, metrics_switch,
@@ -155,10 +155,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
             api.daemon.notify_docker_stop();
             ok(&EmptyResponse {})
         }
-        ("GET" | "POST", ["skep", rest @ ..]) => {
-            let response = full_body(api.daemon.respond(method.as_str(), rest).await?);
-            Ok(with_content_type(StatusCode::OK, "application/json", response))
-        }
+        ("GET" | "POST", ["skep", rest @ ..]) => ok_encoded(api.daemon.respond(method.as_str(), rest).await?),
         (_, ["networks", ..]) => networks::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["volumes", ..]) => volumes::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["containers", ..]) => containers::handle(api, method.as_str(), &segments, call, &query).await,

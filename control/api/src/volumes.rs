@@ -6,13 +6,12 @@ pub(crate) mod all_nodes;
 pub(crate) mod moves;
 mod prune;
 
-use hyper::StatusCode;
 use serde_json::Value;
 use skep_orchestrator::labels::Scope;
 
 use crate::core::query::Query;
 use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
-use crate::response::{ApiResult, full_body, not_implemented, parse_json, read_bytes, with_content_type};
+use crate::response::{ApiResult, not_implemented, ok_encoded, parse_json, read_bytes};
 use crate::{Api, label_checks};
 
 pub async fn handle(
@@ -45,8 +44,7 @@ async fn remove(api: &Api, call: ApiRequest, name: &str) -> ApiResult {
 pub async fn backups(api: &Api, mut call: ApiRequest) -> ApiResult {
     let request = read_bytes(call.request.body_mut()).await?;
     api.fresh_state().await?;
-    let response = full_body(api.daemon.backups(request).await?);
-    Ok(with_content_type(StatusCode::OK, "application/json", response))
+    ok_encoded(api.daemon.backups(request).await?)
 }
 
 /// Creates a volume, but rejects cluster volumes. An older Engine would silently create a local volume

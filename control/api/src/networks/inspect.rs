@@ -18,7 +18,7 @@ use crate::daemon::Membership;
 use crate::io::engine::read;
 use crate::overlay_lookup::{find_overlay, find_overlay_by_prefix, known_networks};
 use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
-use crate::response::{ApiResult, api_error, bool_value, full_body, ok, with_content_type};
+use crate::response::{ApiResult, api_error, bool_value, ok, ok_encoded};
 
 pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query) -> ApiResult {
     let options = InspectOptions {
@@ -73,11 +73,7 @@ async fn inspect_local(api: &Api, call: ApiRequest) -> ApiResult {
         return ok(&network);
     }
     // Keep the Engine's bytes, because the CLI prints the fields in their order.
-    Ok(with_content_type(
-        StatusCode::OK,
-        "application/json",
-        full_body(bytes),
-    ))
+    ok_encoded(bytes)
 }
 
 /// The first API version whose inspect response has `Status`.
