@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use skep_model::api::EmptyResponse;
 use skep_model::api::net::{DirectPaths, PathInfo, SetDirectPaths};
@@ -14,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::core::query::Query;
 use crate::daemon::ApiError;
-use crate::response::{ApiResult, ok, parse_json, read_skep_json, require_manager, unavailable};
+use crate::response::{ApiResult, ok, read_skep_json, require_manager, unavailable};
 use crate::{Api, remote_containers, swarm};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,11 +83,7 @@ async fn fetch(api: &Api, node_id: &NodeId, with_test: bool) -> Result<Vec<PathI
         return api.daemon.paths(with_test).await;
     }
     let path = format!("/skep/node/paths?test={with_test}");
-    let response = remote_containers::get(api, node_id, &path).await?;
-    let body = Limited::new(response.into_body(), MAX_NODE_RESPONSE)
-        .collect()
-        .await;
-    parse_json(&body.map_err(|error| unavailable(error.to_string()))?.to_bytes())
+    remote_containers::get_json(api, node_id, &path, MAX_NODE_RESPONSE).await
 }
 
 /// Adds up to `share` paths of a node, and marks them with its name. A worker therefore cannot displace or

@@ -5,13 +5,12 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use http_body_util::{BodyExt, Limited};
 use skep_model::{FLOW_RETENTION, FlowHistory, Nanos, NodeId, NodeState};
 use tokio::time::timeout;
 
 use crate::core::query::Query;
 use crate::daemon::ApiError;
-use crate::response::{ApiResult, bad_request, ok, parse_json, require_manager, unavailable};
+use crate::response::{ApiResult, bad_request, ok, require_manager, unavailable};
 use crate::{Api, remote_containers};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,11 +80,7 @@ async fn fetch(api: &Api, node_id: &NodeId, age: Nanos) -> Result<FlowHistory, A
         return api.daemon.flow_history(age).await;
     }
     let path = format!("/skep/node/flows/history?since={age}ns");
-    let response = remote_containers::get(api, node_id, &path).await?;
-    let body = Limited::new(response.into_body(), MAX_NODE_RESPONSE)
-        .collect()
-        .await;
-    parse_json(&body.map_err(|error| unavailable(error.to_string()))?.to_bytes())
+    remote_containers::get_json(api, node_id, &path, MAX_NODE_RESPONSE).await
 }
 
 /// Limits a node's history to its newest `share` flows, and marks everything with the node's name. A worker

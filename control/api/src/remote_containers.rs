@@ -17,6 +17,7 @@ use hyper::client::conn::http1::SendRequest;
 use hyper::header::HOST;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode, Uri};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_common::chain;
 use skep_common::http::{open, send_request};
@@ -32,7 +33,8 @@ use crate::events::now;
 use crate::io::engine::{MAX_NODE_RESPONSE, read_from_node};
 use crate::proxy::{ApiRequest, downstream_response, proxy_request, upstream_request};
 use crate::response::{
-    ApiResult, Body, BoxError, api_error, bad_request, empty_body, full_body, read_bytes, require_manager,
+    ApiResult, Body, BoxError, api_error, bad_request, empty_body, full_body, parse_json, read_bytes,
+    require_manager, unavailable,
 };
 use execs::RemoteContainer;
 
@@ -240,6 +242,18 @@ fn publish_access_event(
 pub async fn get(api: &Api, node_id: &NodeId, path: &str) -> Result<hyper::Response<Incoming>, ApiError> {
     let manager = require_manager(api.daemon.membership())?;
     get_on_connection(&mut connect(manager.as_ref(), node_id).await?, node_id, path).await
+}
+
+/// Like [`get`], for a JSON response of at most `limit` bytes.
+pub async fn get_json<T: DeserializeOwned>(
+    api: &Api,
+    node_id: &NodeId,
+    path: &str,
+    limit: usize,
+) -> Result<T, ApiError> {
+    let response = get(api, node_id, path).await?;
+    let body = Limited::new(response.into_body(), limit).collect().await;
+    parse_json(&body.map_err(|error| unavailable(error.to_string()))?.to_bytes())
 }
 
 fn bad_gateway(node_id: &NodeId, reason: impl std::fmt::Display) -> ApiError {
