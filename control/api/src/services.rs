@@ -15,7 +15,7 @@ use skep_model::{
 };
 use skep_orchestrator::network::{dns_zones, interface_names, unmatched_peers};
 use skep_orchestrator::secret_config::revisions;
-use skep_orchestrator::state::mode_of;
+use skep_orchestrator::state::{ClusterState, mode_of};
 use skep_orchestrator::swarm_summary::ServiceStatus;
 use skep_orchestrator::volume::deploy_warnings;
 use skep_orchestrator::{check, gateway, service_defaults};
@@ -121,9 +121,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     let mut response = json!({"ID": id});
     let mut warnings = check::service::warnings(&spec);
     let state = manager.state().borrow().clone();
-    warnings.extend(deploy_warnings::warnings(&state, &spec, now()));
-    warnings.extend(unmatched_peers::warning(&state, &spec));
-    warnings.extend(interface_names::warnings(&state, &spec));
+    add_swarm_warnings(&mut warnings, &state, &spec);
     if !warnings.is_empty() {
         response["Warnings"] = json!(warnings);
     }
@@ -184,13 +182,7 @@ pub async fn update(
     if let Some(restored) = restored {
         warnings.extend(revisions::rollback_warnings(&state, restored));
     }
-    warnings.extend(deploy_warnings::warnings(
-        &state,
-        restored.unwrap_or(&spec),
-        now(),
-    ));
-    warnings.extend(unmatched_peers::warning(&state, restored.unwrap_or(&spec)));
-    warnings.extend(interface_names::warnings(&state, restored.unwrap_or(&spec)));
+    add_swarm_warnings(&mut warnings, &state, restored.unwrap_or(&spec));
     warnings.extend(image_warning.into_iter().chain(digest_warning));
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager
@@ -202,6 +194,13 @@ pub async fn update(
         }))
         .await?;
     ok(&json!({"Warnings": warnings}))
+}
+
+/// Adds the warnings about a spec that depend on the rest of the swarm.
+fn add_swarm_warnings(warnings: &mut Vec<String>, state: &ClusterState, spec: &ServiceSpec) {
+    warnings.extend(deploy_warnings::warnings(state, spec, now()));
+    warnings.extend(unmatched_peers::warning(state, spec));
+    warnings.extend(interface_names::warnings(state, spec));
 }
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {
