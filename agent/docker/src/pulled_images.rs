@@ -2,12 +2,10 @@
 //! the Engine. If the file is lost, its images count as the user's.
 
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 use skep_common::checksummed_file::{self, Content};
 use skep_host::error_format::chain;
-use skep_model::Timestamp;
 use tokio::sync::Notify;
 
 use crate::core::image_ledger::Ledger;
@@ -22,12 +20,6 @@ pub struct PulledImages {
     pub pulled: Notify,
     /// Notified after anybody has removed an image or a tag.
     pub removed: Notify,
-}
-
-/// The host's time, which the Engine's events have too.
-pub fn now() -> Timestamp {
-    let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
-    elapsed.as_nanos().try_into().unwrap_or(Timestamp::MAX)
 }
 
 impl PulledImages {

@@ -16,13 +16,13 @@ use futures_util::StreamExt;
 use http::HeaderValue;
 use skep_common::blocking::in_place;
 use skep_host::error_format::chain;
+use skep_host::io::system::now;
 use skep_model::image_name::with_tag;
 
 use super::image_origin::{Origin, origin};
 use super::image_removal::tags;
 use super::{Engine, EngineError, INSPECT_TIMEOUT, engine_error, if_exists, with_timeout};
 use crate::logins::Logins;
-use crate::pulled_images::now;
 
 /// How long a credential helper may take. One that asks a cloud provider needs a few seconds.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);

@@ -5,10 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{ListImagesOptionsBuilder, RemoveImageOptionsBuilder};
 use futures_util::StreamExt;
+use skep_host::io::system::now;
 
 use super::{Engine, EngineError, WRITE_TIMEOUT, ignore_not_found, with_timeout};
 use crate::core::image_ledger::{Listing, Tags};
-use crate::pulled_images::{PulledImages, now};
+use crate::pulled_images::PulledImages;
 
 /// Some Engines list digests or a placeholder among the tags.
 pub fn tags<'a>(listed: impl IntoIterator<Item = &'a String>) -> Tags {

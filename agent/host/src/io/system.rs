@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use nix::net::if_::InterfaceFlags;
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -122,6 +123,12 @@ pub fn has_dockerd() -> bool {
 pub fn has_command(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(name).exists())
+}
+
+/// The host's time in nanoseconds since 1970, which the Engine's events have too.
+pub fn now() -> i64 {
+    let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
+    elapsed.as_nanos().try_into().unwrap_or(i64::MAX)
 }
 
 /// The host's name.

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::de::{DeserializeOwned, IgnoredAny};
+use skep_host::io::system::now;
 use skep_manager::{ControlError, Manager};
 use skep_model::*;
 use skep_orchestrator::cron_schedule::Schedule;
@@ -229,13 +230,6 @@ fn new_job(state: &ClusterState, local_node_id: &NodeId, request: &StartJob) -> 
     };
     check_job(state, &job)?;
     Ok(job)
-}
-
-fn now() -> Timestamp {
-    jiff::Timestamp::now()
-        .as_nanosecond()
-        .try_into()
-        .unwrap_or(Timestamp::MAX)
 }
 
 async fn recover(

@@ -16,6 +16,7 @@ use std::time::Duration;
 use serde::de::IgnoredAny;
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, if_found};
+use skep_host::io::system::now;
 use skep_model::{
     Assignments, Mount, RepositoryAssignment, TaskAssignment, TaskId, TaskState, VolumeAssignment,
     VolumeJobPhase, VolumeMarker, VolumeSource,
@@ -259,12 +260,8 @@ impl Preparer {
     }
 
     async fn retain_data(&self, name: &str, live: &Path) -> Result<(), VolumeError> {
-        let now = jiff::Timestamp::now()
-            .as_nanosecond()
-            .try_into()
-            .unwrap_or_default();
         self.store
-            .retain_as(name, live, &RetainReason::Replaced.name_at(name, now))
+            .retain_as(name, live, &RetainReason::Replaced.name_at(name, now()))
             .await
     }
 

@@ -14,6 +14,7 @@ use skep_common::blocking::in_place;
 use skep_common::{FileContext, disk};
 use skep_docker::engine::nested_volumes::{self, NestedMount};
 use skep_host::error_format::chain;
+use skep_host::io::system::now;
 use tokio::process::Command;
 
 use super::dir::Dir;
@@ -140,11 +141,7 @@ async fn adopt(
         if !is_running {
             return Ok(());
         }
-        let now = jiff::Timestamp::now()
-            .as_nanosecond()
-            .try_into()
-            .unwrap_or_default();
-        let retained = RetainReason::Replaced.name_at(slot, now);
+        let retained = RetainReason::Replaced.name_at(slot, now());
         tracing::warn!(
             volume = mount.nested.volume,
             retained,
