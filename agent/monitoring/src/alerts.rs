@@ -18,7 +18,7 @@ use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::{Change, NodeId, SecretOrConfigId, SecretOrConfigKind, UpdateSecretOrConfig};
 use skep_orchestrator::conditions::{Evidence, HealthIssue, assess, silences};
-use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::state::ClusterState;
 use tokio::time::sleep;
 
 use self::core::message::{first_message, message, test_message};
@@ -179,10 +179,7 @@ pub async fn send_test(manager: &Manager, node_id: &NodeId) -> Result<AlertTest,
     let off = || refused(409, "alerts are off: skep alert on URL".to_string());
     let webhook = stored_alerts(&state).ok_or_else(off)?.webhook;
     let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
-    let node = state
-        .nodes
-        .get(node_id)
-        .map_or(node_id.as_str(), |node| node_name(node));
+    let node = state.name_of_node(node_id);
     let server = host(&webhook.url).unwrap_or_default();
     match io::post(&webhook, &test_message(swarm, node)).await {
         Ok(response) => Ok(AlertTest { server, response }),

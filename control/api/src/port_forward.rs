@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hyper::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use hyper::{Response, StatusCode};
-use skep_orchestrator::state::{node_name, task_name};
+use skep_orchestrator::state::task_name;
 
 use crate::Api;
 use crate::core::query::Query;
@@ -29,8 +29,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiReque
     let local_node_id = api.manager_id();
     let task = forward_target(&state, reference, &local_node_id)
         .map_err(|error| api_error(StatusCode::NOT_FOUND, error.0))?;
-    let node = state.nodes.get(&task.node_id);
-    let node = node.map_or(task.node_id.as_str(), |node| node_name(node));
+    let node = state.name_of_node(&task.node_id);
     let description = format!("{} on node {node}", task_name(task));
     let mut response = if task.node_id == local_node_id {
         let response = open_local(api, task_container_id(task), port, call).await;
