@@ -5,7 +5,7 @@ use hyper::body::Incoming;
 use ipnet::IpNet;
 use skep_manager::Manager;
 use skep_model::api::ingress::{AddBans, BanInfo, DenyListUpdated, RemoveBans};
-use skep_model::{Address, Ban, Change, SECOND, UpdateDenyList, duration};
+use skep_model::{Address, Ban, Change, SECOND, UpdateDenyList};
 use skep_orchestrator::network::deny_list;
 use skep_orchestrator::state::ClusterState;
 
@@ -13,7 +13,9 @@ use crate::Api;
 use crate::core::dto::format_time;
 use crate::core::query::Query;
 use crate::daemon::ApiError;
-use crate::response::{ApiResult, api_error, bad_request, json_array, ok, read_skep_json, require_manager};
+use crate::response::{
+    ApiResult, api_error, bad_request, json_array, ok, positive_duration, read_skep_json, require_manager,
+};
 
 /// `GET /skep/ingress/deny`: returns the bans, sorted by network. With `?client=ADDRESS`, returns only the
 /// bans that cover this address or network.
@@ -34,10 +36,7 @@ pub async fn list(api: &Api, query: &Query) -> ApiResult {
 pub async fn add(api: &Api, body: Incoming) -> ApiResult {
     let request: AddBans = read_skep_json(body).await?;
     let networks = parse_all(&request.networks)?;
-    let duration = request.duration.map(|text| {
-        let duration = duration::parse(&text).filter(|duration| *duration > 0);
-        duration.ok_or_else(|| bad_request(format!("'{text}' is not a duration such as 10m, 1h or 7d")))
-    });
+    let duration = request.duration.as_deref().map(positive_duration);
     let update = UpdateDenyList {
         add: networks.iter().copied().map(Address::from).collect(),
         duration: duration.transpose()?,

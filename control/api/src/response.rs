@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_manager::ControlError;
 use skep_manager::Manager;
-use skep_model::{Code, Rejection};
+use skep_model::{Code, Nanos, Rejection, duration};
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -167,6 +167,12 @@ pub async fn lookup<T>(
 /// Parses the filters of a list request. Rejects keys that are not in `allowed_keys`.
 pub fn filters(query: &Query, allowed_keys: &[&str]) -> Result<Filters, ApiError> {
     Filters::parse(query.get("filters"), allowed_keys).map_err(|error| bad_request(error.to_string()))
+}
+
+/// Parses how long a ban or a silence lasts.
+pub fn positive_duration(text: &str) -> Result<Nanos, ApiError> {
+    let duration = duration::parse(text).filter(|duration| *duration > 0);
+    duration.ok_or_else(|| bad_request(format!("'{text}' is not a duration such as 10m, 1h or 7d")))
 }
 
 /// Parses the version index of an update. The error has Go's text, as in moby.

@@ -4,13 +4,13 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_model::api::EmptyResponse;
 use skep_model::api::silences::{AddSilence, RemoveSilence, SilenceInfo};
-use skep_model::{Change, SECOND, Silence, UpdateSilence, duration};
+use skep_model::{Change, SECOND, Silence, UpdateSilence};
 use skep_orchestrator::conditions::silences::{active, object_name};
 
 use crate::Api;
 use crate::core::dto::format_time;
 use crate::core::silence_target::{describe, resolve};
-use crate::response::{ApiResult, api_error, bad_request, json_array, ok, read_skep_json};
+use crate::response::{ApiResult, api_error, bad_request, json_array, ok, positive_duration, read_skep_json};
 
 /// `GET /skep/silences`: returns the silences that have not expired, oldest first.
 pub async fn list(api: &Api) -> ApiResult {
@@ -33,11 +33,7 @@ pub async fn list(api: &Api) -> ApiResult {
 /// `POST /skep/silences`: adds a silence, or replaces the one with the same check and object.
 pub async fn add(api: &Api, body: Incoming) -> ApiResult {
     let request: AddSilence = read_skep_json(body).await?;
-    let duration = request.duration.as_ref().map(|text| {
-        let duration = duration::parse(text).filter(|duration| *duration > 0);
-        duration.ok_or_else(|| bad_request(format!("'{text}' is not a duration such as 10m, 1h or 7d")))
-    });
-    let duration = duration.transpose()?;
+    let duration = request.duration.as_deref().map(positive_duration).transpose()?;
     let (manager, state) = api.fresh_state().await?;
     let object = resolve(&state, &api.daemon.status().await, &request).map_err(bad_request)?;
     let update = UpdateSilence {
