@@ -1,14 +1,17 @@
 //! The one interface of the scheduler and the planners to data: which nodes a task's volumes and databases allow,
-//! which they prefer, and why the task waits. `volume_data/` holds the rules.
+//! which they prefer, and why the task waits. `volume_data/` holds the rules. A migration from Swarm pins tasks to
+//! their old nodes, so `imported_services.rs` enters here too.
 
 use skep_model::*;
 
 use crate::constraint::Constraint;
-use crate::kept_tasks;
+pub use crate::imported_services::{
+    creates_pinned_task as creates_task_with_priority, has_priority, is_available, is_pinned as ignores_pause,
+};
 use crate::state::{ClusterState, node_name};
 pub use crate::volume_data::clusters::is_cluster;
 use crate::volume_data::directory_pins::{self, PinnedDirectory};
-pub use crate::volume_data::local_volumes::{Wait, is_unpinned};
+pub use crate::volume_data::local_volumes::{Wait, is_unpinned, nodes_by_slot};
 pub use crate::volume_data::pin_advice::{Obstacle, give_up_advice};
 use crate::volume_data::records::group::VolumeGroup;
 pub use crate::volume_data::records::lookup::slot_of;
@@ -18,6 +21,7 @@ use crate::volume_data::records::placement::{self, DataPlacement, DataPreference
 use crate::volume_data::records::start_decision::Reason;
 use crate::volume_data::records::{pins, service_groups};
 use crate::volume_data::{local_volumes, pin_advice};
+use crate::{imported_services, kept_tasks};
 
 pub struct DataRules<'a> {
     state: &'a ClusterState,
@@ -48,9 +52,9 @@ impl<'a> DataRules<'a> {
         }
     }
 
-    /// The only node that the task's data allows, if the task is pinned.
+    /// The only node that the task may use, if its data or a migration pins it.
     pub fn only_node(&self) -> Option<&'a NodeId> {
-        self.placement.node_id()
+        (self.placement.node_id()).or_else(|| imported_services::pinned_node(self.state, self.task))
     }
 
     /// Why the data rules out all nodes, if it does.
@@ -118,6 +122,11 @@ impl<'a> DataRules<'a> {
     }
 }
 
+/// Whether the task's pins and the node's availability allow the assignment.
+pub fn allows(state: &ClusterState, task: &Task, node: &Node) -> bool {
+    is_available(state, node, task) && DataPlacement::for_task(state, task).allows(&node.id)
+}
+
 /// Returns a key that is equal for two tasks of one spec only if they have the same [`DataRules`].
 pub fn key<'a>(state: &'a ClusterState, task: &'a Task) -> impl Ord + use<'a> {
     let records = pins::task_records(state, task).into_iter();
@@ -126,6 +135,7 @@ pub fn key<'a>(state: &'a ClusterState, task: &'a Task) -> impl Ord + use<'a> {
         local_volumes::task_volumes(state, task),
         Vec::from_iter(records.map(|record| &record.id)),
         directory_pins::of_task(state, task).map(|pin| &pin.id),
+        imported_services::pinned_node(state, task),
     )
 }
 

@@ -12,9 +12,7 @@ use super::{cron, service, task_teardown, volume_moves};
 use crate::gateway::{is_gateway_task, name_bindings};
 use crate::ipam::AddressAllocator;
 use crate::state::*;
-use crate::volume_data::local_volumes::{self, node_with_data};
-use crate::volume_data::records::placement::DataPlacement;
-use crate::{crash_loop, imported_services, placement_labels};
+use crate::{crash_loop, data_rules, imported_services};
 
 /// The status messages that managers set on tasks. The texts are the same as in Swarm.
 const MESSAGE_CREATED: &str = "created";
@@ -44,27 +42,6 @@ struct Slots {
     data_nodes: BTreeMap<u64, NodeId>,
     /// The service's name and labels. They are allocated for the first new task, and later tasks share them.
     annotations: Option<Shared<Annotations>>,
-}
-
-/// For each slot of the service, finds the node that holds the slot's local volumes. This is the node where
-/// the slot's newest task ran.
-fn data_nodes_by_slot(state: &ClusterState, service_id: &ServiceId) -> BTreeMap<u64, NodeId> {
-    let mut newest: BTreeMap<u64, &Task> = BTreeMap::new();
-    for task in state.tasks.by(By::Service, service_id).filter(|t| {
-        placement_labels::has_local_data(&t.spec) || local_volumes::labelled_dirs(state, t).next().is_some()
-    }) {
-        if task.preassigned || (node_with_data(task).is_empty() && !task.is_data_non_local) {
-            continue;
-        }
-        let current = newest.entry(task.slot).or_insert(task);
-        if (task.meta.created_at, &task.id) > (current.meta.created_at, &current.id) {
-            *current = task;
-        }
-    }
-    newest
-        .into_iter()
-        .map(|(slot, task)| (slot, node_with_data(task).clone()))
-        .collect()
 }
 
 /// Applies the steps of the plan. Skips a step if its preconditions no longer hold.
@@ -150,7 +127,7 @@ impl PlanContext {
             Slots {
                 live,
                 newest,
-                data_nodes: data_nodes_by_slot(state, service_id),
+                data_nodes: data_rules::nodes_by_slot(state, service_id),
                 annotations: None,
             }
         })
@@ -350,9 +327,7 @@ fn assign(state: &mut ClusterState, at: ApplyContext, step: &AssignTask) {
     };
     // Check the node again: an earlier step of this plan may have placed one of the task's volumes on another
     // node.
-    let is_eligible = node.state() == NodeState::Ready
-        && imported_services::is_available(state, node, task)
-        && DataPlacement::for_task(state, task).allows(&node.id);
+    let is_eligible = node.state() == NodeState::Ready && data_rules::allows(state, task, node);
     let node_matches = task.node_id.is_empty() || task.preassigned && task.node_id == step.node_id;
     let is_assignable = task.status.state == TaskState::Pending && node_matches && should_run(task);
     if !is_eligible || !is_assignable {
@@ -457,8 +432,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         let is_data_non_local = std::mem::take(&mut task.status.is_data_non_local);
         if task.ran_at.is_none() && has_started(&task.status) {
             task.ran_at = (task.status.state() == TaskState::Running).then_some(at.now);
-            task.is_data_non_local |= is_data_non_local && local_volumes::may_be_elsewhere(state, &task);
-            bind::on_started(state, at, &task);
+            bind::on_started(state, at, &mut task, is_data_non_local);
         }
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became
         // unhealthy.

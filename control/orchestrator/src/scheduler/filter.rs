@@ -12,14 +12,14 @@ use skep_model::*;
 
 use super::node_info::{NodeInfo, reserved, reserved_generic};
 use crate::constraint::{self, Constraint, fits_platform};
-use crate::data_rules::{DataRules, Obstacle};
+use crate::data_rules::{self, DataRules, Obstacle};
 use crate::host_network::is_on_host;
 use crate::host_ports::host_ports;
 use crate::network::connectivity;
+use crate::placement_labels;
 use crate::spare_images::Copies;
 use crate::state::*;
 use crate::task_failures::FailureCounts;
-use crate::{imported_services, placement_labels};
 
 /// Why a node cannot take a task. The filters are checked in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,7 +163,7 @@ impl<'a> TaskFilters<'a> {
         if task.preassigned {
             return Some(&task.node_id);
         }
-        (self.data.only_node()).or_else(|| imported_services::pinned_node(self.state, task))
+        self.data.only_node()
     }
 
     /// The number of the service's tasks on the node, for spreading. Replaced tasks do not count.
@@ -267,8 +267,7 @@ impl<'a> TaskFilters<'a> {
         let placement = self.task.spec.placement.as_ref();
         match filter {
             Filter::Ready => {
-                node.state() == NodeState::Ready
-                    && imported_services::is_available(self.state, node, self.task)
+                node.state() == NodeState::Ready && data_rules::is_available(self.state, node, self.task)
             }
             Filter::Connectivity => {
                 let avoids = || {

@@ -2,7 +2,7 @@
 //! nodes that the task must avoid during a move or a restore. Also decides when a constraint is ignored in
 //! favor of moved data (`skep.volume.ignore-constraints`). `volume/moves.rs` decides what can be moved.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 use skep_template::{TemplateValues, expand};
@@ -184,6 +184,29 @@ pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
     // If the template fails, use the unexpanded text. The node rejects such a task, so the text matches no
     // volume in use.
     expand(source, &values).unwrap_or_else(|_| source.to_string())
+}
+
+/// For each slot of the service, finds the node that holds the slot's local volumes. This is the node where
+/// the slot's newest task ran.
+pub fn nodes_by_slot(state: &ClusterState, service_id: &ServiceId) -> BTreeMap<u64, NodeId> {
+    let mut newest: BTreeMap<u64, &Task> = BTreeMap::new();
+    for task in state
+        .tasks
+        .by(By::Service, service_id)
+        .filter(|t| placement_labels::has_local_data(&t.spec) || labelled_dirs(state, t).next().is_some())
+    {
+        if task.preassigned || (node_with_data(task).is_empty() && !task.is_data_non_local) {
+            continue;
+        }
+        let current = newest.entry(task.slot).or_insert(task);
+        if (task.meta.created_at, &task.id) > (current.meta.created_at, &current.id) {
+            *current = task;
+        }
+    }
+    newest
+        .into_iter()
+        .map(|(slot, task)| (slot, node_with_data(task).clone()))
+        .collect()
 }
 
 /// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data on

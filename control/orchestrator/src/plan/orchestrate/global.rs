@@ -13,7 +13,7 @@ use crate::plan::slot::{self, SlotState, remove, replace, shut_down, slot_state}
 use crate::plan::update::{self, Update};
 use crate::state::*;
 use crate::task_diff::is_up_to_date;
-use crate::{constraint, imported_services};
+use crate::{constraint, data_rules};
 
 pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
     let nodes = eligible_nodes(round, service);
@@ -46,7 +46,7 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
             slot::shut_down_others(round, slot, task);
         }
         let gets_no_task =
-            is_paused(node) && !imported_services::is_pinned(round.state, service, key, round.now);
+            is_paused(node) && !data_rules::ignores_pause(round.state, service, key, round.now);
         match slot_status {
             SlotState::Finished(task) => round.set_desired_state(task, TaskState::Shutdown),
             SlotState::Replaced(task, _) if gets_no_task => {

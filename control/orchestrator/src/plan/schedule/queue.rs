@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use crate::data_rules::{self, Turn};
-use crate::imported_services;
 use crate::plan::round::Round;
 use crate::state::ClusterState;
 
@@ -16,8 +15,8 @@ pub fn pending<'a>(round: &Round, waiting: &[&'a Task]) -> Vec<&'a Task> {
     let state = round.state;
     let is_due = |task: &&Task| task.status.state == TaskState::Pending && !round.touched.contains(&task.id);
     let mut pending = Vec::from_iter(waiting.iter().copied().filter(is_due));
-    if imported_services::creates_pinned_task(state, &round.plan.steps) {
-        pending.retain(|task| imported_services::has_priority(state, task));
+    if data_rules::creates_task_with_priority(state, &round.plan.steps) {
+        pending.retain(|task| data_rules::has_priority(state, task));
     }
     let has_found_no_node = |task: &&Task| !task.status.err.is_empty();
     if pending.iter().any(has_found_no_node) && restarts_pinned_slot(round, waiting) {
@@ -41,7 +40,7 @@ fn restarts_pinned_slot(round: &Round, waiting: &[&Task]) -> bool {
 
 /// Whether the task leaves room for the claims of others. An imported task that returns to its old node does not.
 pub fn respects_claims(state: &ClusterState, task: &Task) -> bool {
-    !imported_services::has_priority(state, task)
+    !data_rules::has_priority(state, task)
 }
 
 /// The order in which tasks claim their slots' nodes, or `None` if the task may not. The new tasks of an update
@@ -63,10 +62,7 @@ pub fn groups<'a>(
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut group_indexes = BTreeMap::new();
     for task in pending {
-        let pins = (
-            data_rules::key(state, task),
-            imported_services::pinned_node(state, task),
-        );
+        let pins = data_rules::key(state, task);
         let key = (&task.service_id, task.spec_version, pins, has_claim(task));
         let number: usize = *group_indexes.entry(key).or_insert_with(|| {
             groups.push(Vec::new());
