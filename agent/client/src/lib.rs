@@ -67,24 +67,12 @@ pub async fn post<T: DeserializeOwned>(path: &str, body: &impl Serialize) -> any
 
 /// Like [`get`], for a request that waits for the Docker Engines of other nodes.
 pub async fn get_from_nodes<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
-    decode(
-        &call(
-            build_request(Method::GET, path, Bytes::new())?,
-            LONG_REQUEST_TIMEOUT,
-        )
-        .await?,
-    )
+    call_without_body(Method::GET, path, LONG_REQUEST_TIMEOUT).await
 }
 
 /// Like [`delete`], for a request that waits for the Docker Engines of other nodes.
 pub async fn delete_on_nodes<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
-    decode(
-        &call(
-            build_request(Method::DELETE, path, Bytes::new())?,
-            LONG_REQUEST_TIMEOUT,
-        )
-        .await?,
-    )
+    call_without_body(Method::DELETE, path, LONG_REQUEST_TIMEOUT).await
 }
 
 /// Like [`post`], for a request that waits for the Docker Engines of other nodes.
@@ -95,7 +83,7 @@ pub async fn post_to_nodes<T: DeserializeOwned>(path: &str, body: &impl Serializ
 
 /// Sends a POST request without a body.
 pub async fn post_empty<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
-    decode(&call(build_request(Method::POST, path, Bytes::new())?, REQUEST_TIMEOUT).await?)
+    call_without_body(Method::POST, path, REQUEST_TIMEOUT).await
 }
 
 /// Posts raw bytes with a long timeout, for work that grows with the swarm's state.
@@ -131,8 +119,7 @@ pub async fn with_registry_auth_bytes(
 }
 
 pub async fn delete<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
-    let request = build_request(Method::DELETE, path, Bytes::new())?;
-    decode(&call(request, REQUEST_TIMEOUT).await?)
+    call_without_body(Method::DELETE, path, REQUEST_TIMEOUT).await
 }
 
 /// Decodes a JSON response. An empty body counts as `null`.
@@ -234,6 +221,14 @@ fn build_request(method: Method, path: &str, body: Bytes) -> anyhow::Result<Requ
 
 async fn call(request: Request<Full<Bytes>>, limit: Duration) -> anyhow::Result<Bytes> {
     exchange(&log_in().await?, request, limit).await
+}
+
+async fn call_without_body<T: DeserializeOwned>(
+    method: Method,
+    path: &str,
+    limit: Duration,
+) -> anyhow::Result<T> {
+    decode(&call(build_request(method, path, Bytes::new())?, limit).await?)
 }
 
 async fn exchange(
