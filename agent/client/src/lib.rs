@@ -23,6 +23,7 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use skep_common::http::open;
 use skep_host::config::ConfigFile;
 use tokio::net::UnixStream;
@@ -44,6 +45,11 @@ static IDLE: Mutex<Option<Connection>> = Mutex::const_new(None);
 
 pub async fn get<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
     decode(&get_bytes(path).await?)
+}
+
+/// Lists the objects at `path` that pass `filters`, such as `{"service": ["web"]}`.
+pub async fn get_filtered<T: DeserializeOwned>(path: &str, filters: Value) -> anyhow::Result<Vec<T>> {
+    get(&format!("{path}?filters={}", escape(&filters.to_string()))).await
 }
 
 pub async fn get_bytes(path: &str) -> anyhow::Result<Bytes> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Service, Task};
-use skep_client::{escape, get, post};
+use skep_client::{escape, get, get_filtered, post};
 use skep_host::{say, say_error};
 use skep_model::{Availability, NodeId, NodeState, TaskState};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -36,7 +36,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let name = &node.description.hostname;
     let mut drain = Drain::new(node.id.clone(), node.spec.availability() == Availability::Drain);
     // With a history limit of 0, a stopped task is gone at once.
-    let own = tasks(json!({"node": [node.id]})).await?;
+    let own: Vec<Task> = get_filtered("/tasks", json!({"node": [node.id]})).await?;
     // On a node that is down, the managers want only the tasks that they know to be running.
     let is_kept =
         |task: &Task| task.status.state == TaskState::Running && task.desired_state != TaskState::Shutdown;
@@ -79,20 +79,16 @@ async fn set_drained(id: &NodeId) -> anyhow::Result<()> {
         .map(drop)
 }
 
-async fn tasks(filters: Value) -> anyhow::Result<Vec<Task>> {
-    get(&format!("/tasks?filters={}", escape(&filters.to_string()))).await
-}
-
 async fn poll(drain: &mut Drain) -> anyhow::Result<Progress> {
     let node: Node = get(&format!("/nodes/{}", drain.node_id())).await?;
-    let own = tasks(json!({"node": [node.id]})).await?;
+    let own: Vec<Task> = get_filtered("/tasks", json!({"node": [node.id]})).await?;
     drain.note_tasks(&own);
     let services: Vec<Service> = get("/services").await?;
     let services = services.into_iter().filter(|service| drain.concerns(&service.id));
     let names = BTreeMap::from_iter(services.map(|service| (service.id, service.spec.name)));
     let all = match names.is_empty() {
         true => Vec::new(),
-        false => tasks(json!({"service": Vec::from_iter(names.keys())})).await?,
+        false => get_filtered("/tasks", json!({"service": Vec::from_iter(names.keys())})).await?,
     };
     Ok(drain.progress(&own, &all, &names, node.status.state == NodeState::Down))
 }

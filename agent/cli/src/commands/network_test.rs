@@ -17,8 +17,8 @@ use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_client::docker_api::{Node, Task, demultiplex_log};
-use skep_client::get;
 use skep_client::json_accessors::{list, text};
+use skep_client::{get, get_filtered};
 use skep_docker::engine::builtin_images;
 use skep_host::{say, say_error};
 use skep_model::{Availability, NodeId, NodeState, ingress_ipv6};
@@ -313,10 +313,7 @@ async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()>
         .map(|node| (node.id.clone(), node.description.hostname.clone()))
         .collect();
     for service in [PLAIN, ENCRYPTED] {
-        let tasks: Vec<Task> = get(&format!(
-            "/tasks?filters=%7B%22service%22%3A%5B%22{service}%22%5D%7D"
-        ))
-        .await?;
+        let tasks: Vec<Task> = get_filtered("/tasks", json!({"service": [service]})).await?;
         for task in tasks {
             let Some(node) = names.get(&task.node_id) else {
                 continue;

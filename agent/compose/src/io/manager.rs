@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use skep_client::docker_api::{SecretOrConfig, Service, Task, demultiplex_log};
-use skep_client::{delete, escape, get, get_bytes, post, with_registry_auth};
+use skep_client::{delete, escape, get, get_bytes, get_filtered, post, with_registry_auth};
 use skep_model::api::images::ImageStatus;
 use skep_model::api::secrets::{ContentRequest, ContentResponse};
 use skep_model::api::stack::{StackCheck, UnrecordedVolumes};
@@ -93,12 +93,9 @@ pub async fn task(id: &TaskId) -> anyhow::Result<Task> {
 }
 
 pub async fn tasks(stack: &str) -> anyhow::Result<Vec<Task>> {
-    let path = |filters: serde_json::Value| format!("/tasks?filters={}", escape(&filters.to_string()));
-    let mut tasks: Vec<Task> = get(&path(json!({"label": stack_label(stack)}))).await?;
-    let current: Vec<Task> = get(&path(
-        json!({"label": stack_label(stack), "_up-to-date": ["true"]}),
-    ))
-    .await?;
+    let mut tasks: Vec<Task> = get_filtered("/tasks", json!({"label": stack_label(stack)})).await?;
+    let filters = json!({"label": stack_label(stack), "_up-to-date": ["true"]});
+    let current: Vec<Task> = get_filtered("/tasks", filters).await?;
     let current: BTreeSet<TaskId> = current.into_iter().map(|task| task.id).collect();
     for task in &mut tasks {
         task.is_up_to_date = current.contains(&task.id);
@@ -237,16 +234,15 @@ pub async fn roll_back_service(service: &Service) -> anyhow::Result<Vec<String>>
 }
 
 pub async fn configs(stack: &str) -> anyhow::Result<Vec<SecretOrConfig>> {
-    let filters = json!({"label": stack_label(stack)});
-    get(&format!("/configs?filters={}", escape(&filters.to_string()))).await
+    get_filtered("/configs", json!({"label": stack_label(stack)})).await
 }
 
 /// Counts the containers that `docker compose up` runs for the project on the manager. The project's label
 /// alone does not identify them, because tasks inherit it from images that Compose has built.
 pub async fn count_compose_containers(project: &str) -> anyhow::Result<usize> {
     let filters = json!({"label": [format!("{PROJECT_LABEL}={project}"), "com.docker.compose.oneoff=False"]});
-    let path = format!("/containers/json?filters={}", escape(&filters.to_string()));
-    Ok(get::<Vec<IgnoredAny>>(&path).await?.len())
+    let containers: Vec<IgnoredAny> = get_filtered("/containers/json", filters).await?;
+    Ok(containers.len())
 }
 
 pub async fn remove_service(service: &Service) -> anyhow::Result<()> {

@@ -3,12 +3,9 @@
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_client::docker_api::Task;
-use skep_client::escape;
+use skep_client::get_filtered;
 use skep_client::json_accessors::text;
 use skep_model::gateway::{IMAGE, NAME};
-
-/// The API path that lists the gateway's tasks whose desired state is running.
-const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
 
 /// The gateway's service, if there is one.
 pub async fn find_service() -> anyhow::Result<Option<Value>> {
@@ -19,20 +16,18 @@ pub async fn find_service() -> anyhow::Result<Option<Value>> {
 
 /// The gateway's tasks that should be running.
 pub async fn fetch_tasks() -> anyhow::Result<Vec<Task>> {
-    skep_client::get(TASKS_PATH).await
+    get_filtered("/tasks", json!({"service": [NAME], "desired-state": ["running"]})).await
 }
 
 /// All tasks of the gateway, including those that have ended or wait for their restart.
 pub async fn fetch_all_tasks() -> anyhow::Result<Vec<Task>> {
-    let filters = json!({"service": [NAME]});
-    skep_client::get(&format!("/tasks?filters={}", escape(&filters.to_string()))).await
+    get_filtered("/tasks", json!({"service": [NAME]})).await
 }
 
 /// Sets [`Task::is_up_to_date`] on the gateway's tasks.
 pub async fn mark_up_to_date(tasks: &mut [Task]) -> anyhow::Result<()> {
     let filters = json!({"service": [NAME], "desired-state": ["running"], "_up-to-date": ["true"]});
-    let path = format!("/tasks?filters={}", escape(&filters.to_string()));
-    let current: Vec<Task> = skep_client::get(&path).await?;
+    let current: Vec<Task> = get_filtered("/tasks", filters).await?;
     for task in tasks {
         task.is_up_to_date = current.iter().any(|other| other.id == task.id);
     }
