@@ -9,10 +9,10 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::constraint::fits_platform;
+use skep_orchestrator::constraint::{allows_node, fits_platform};
 use skep_orchestrator::state::{is_job, replicas_of};
 
-use super::service_requirements::{is_global, meets_constraints};
+use super::service_requirements::is_global;
 
 /// The log drivers that every Engine has.
 const BUILTIN_LOG_DRIVERS: [&str; 12] = [
@@ -168,7 +168,7 @@ pub fn unschedulable_reason(spec: &ServiceSpec, node: &Node, tasks: &[&ServiceSp
 /// Whether the node meets the service's constraints and platforms.
 pub fn is_eligible(spec: &ServiceSpec, node: &Node) -> bool {
     let placement = spec.task.placement.as_ref();
-    meets_constraints(spec, node)
+    allows_node(&spec.task, node)
         && placement.is_none_or(|placement| fits_platform(node, &placement.platforms))
 }
 

@@ -204,11 +204,7 @@ pub fn wants_tasks(spec: &ServiceSpec) -> bool {
 
 /// Whether the service should have running tasks, and the node is eligible for one of them.
 pub fn can_run_on(spec: &ServiceSpec, node: &Node) -> bool {
-    wants_tasks(spec) && node.spec.availability() == Availability::Active && meets_constraints(spec, node)
-}
-
-pub fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
-    let placement = spec.task.placement.as_ref();
-    let constraints = placement.map_or(&[][..], |placement| &placement.constraints);
-    constraint::first_unmet(constraints, node).is_none()
+    wants_tasks(spec)
+        && node.spec.availability() == Availability::Active
+        && constraint::allows_node(&spec.task, node)
 }

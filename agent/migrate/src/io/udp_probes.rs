@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use anyhow::Context;
+use skep_common::address::wildcard;
 use skep_model::NodeId;
 
 use crate::core::tunnel_ports::{Arrival, ports};
@@ -32,7 +33,7 @@ impl ProbeListener {
         self.close();
         for port in ports() {
             let what = || format!("listen on UDP {port}, which encrypted networks need");
-            let socket = UdpSocket::bind((unspecified(address), port)).with_context(what)?;
+            let socket = UdpSocket::bind((wildcard(address), port)).with_context(what)?;
             socket.set_nonblocking(true).with_context(what)?;
             self.sockets.push((port, socket));
         }
@@ -68,16 +69,9 @@ impl ProbeListener {
 pub fn send(sender: &NodeId, targets: &[SocketAddr]) -> anyhow::Result<()> {
     let probe = format!("{PREFIX}{sender}");
     for target in targets {
-        let socket = UdpSocket::bind((unspecified(target.ip()), 0));
+        let socket = UdpSocket::bind((wildcard(target.ip()), 0));
         let sent = socket.and_then(|socket| socket.send_to(probe.as_bytes(), target));
         sent.with_context(|| format!("send to UDP {target}"))?;
     }
     Ok(())
-}
-
-fn unspecified(like: IpAddr) -> IpAddr {
-    match like {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    }
 }

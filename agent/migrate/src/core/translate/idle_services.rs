@@ -4,11 +4,12 @@
 
 use skep_migrate_common::loss::Loss;
 use skep_model::*;
+use skep_orchestrator::constraint::allows_node;
 use skep_orchestrator::state::{is_job, node_name};
 use skep_template::{TemplateValues, expand};
 
 use super::builder::Builder;
-use crate::core::service_requirements::{has_variable_source, host_data, is_global, meets_constraints};
+use crate::core::service_requirements::{has_variable_source, host_data, is_global};
 use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {
@@ -35,7 +36,7 @@ impl Builder<'_> {
             // A node whose volumes are unknown may have the data of slot 1, because every service has that
             // slot. For a higher slot, a node counts only if it lists one of the slot's volumes.
             let may_have =
-                |node: &&Node| meets_constraints(spec, node) && has_volume(node).unwrap_or(slot == 1);
+                |node: &&Node| allows_node(&spec.task, node) && has_volume(node).unwrap_or(slot == 1);
             let hosts: Vec<&Node> = old.nodes.iter().filter(may_have).collect();
             if volumes.is_empty() || hosts.is_empty() {
                 return;

@@ -21,7 +21,7 @@ use super::scope::Scope;
 use super::skep_only_features;
 use crate::core::loss_notes::Notes;
 use crate::core::service_requirements::{
-    has_host_data, host_data, is_global, meets_constraints, restart_condition, restarts_without_limit,
+    has_host_data, host_data, is_global, restart_condition, restarts_without_limit,
 };
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;
@@ -294,7 +294,7 @@ fn pin_to_data(
     };
     let all = skep.nodes.values().map(AsRef::as_ref);
     let all = all.chain(docker.nodes.iter().filter(|other| !is_known(other)));
-    let fitting = all.filter(|node| meets_constraints(&service.spec, node));
+    let fitting = all.filter(|node| constraint::allows_node(&service.spec.task, node));
     let others: BTreeSet<&str> = fitting
         .map(node_name)
         .filter(|name| !with_data.contains(name))
