@@ -11,6 +11,7 @@ use skep_orchestrator::cron::SCHEDULE_LABEL;
 use skep_orchestrator::state::is_job;
 use skep_orchestrator::update_settings::DEADLINE_LABEL;
 
+use super::desired_stack::is_global;
 use super::project::Condition;
 
 /// How long new tasks must keep running before the service counts as deployed. Does not apply if the swarm
@@ -301,13 +302,6 @@ pub fn task_error(task: &Task) -> &str {
         ("", state) => state.as_str(),
         (error, _) => error,
     }
-}
-
-fn is_global(spec: &ServiceSpec) -> bool {
-    matches!(
-        spec.mode,
-        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
-    )
 }
 
 /// Identifies a task's slot. A global service has no slot numbers, so the node id is used instead.

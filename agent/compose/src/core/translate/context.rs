@@ -111,6 +111,5 @@ pub fn pin_to(spec: &mut ServiceSpec, node: &str) -> Option<String> {
 
 /// Returns the node to which [`pin_to`] has restricted the service.
 pub fn pinned_node(spec: &ServiceSpec) -> Option<&str> {
-    let constraints = &spec.task.placement.as_ref()?.constraints;
-    constraints.last()?.strip_prefix(PIN_PREFIX)
+    spec.task.constraints().last()?.strip_prefix(PIN_PREFIX)
 }

@@ -10,6 +10,7 @@ use skep_orchestrator::{constraint, state};
 use super::context::{Context, pinned_node};
 use super::host_paths::{Storage, is_on_every_host, storage};
 use super::volumes;
+use crate::core::desired_stack::is_global;
 use crate::core::kept_volumes::{self, SERVICE_ID, SLOT};
 use crate::core::needs::{HostPath, Needs, VolumeLocation};
 
@@ -28,9 +29,8 @@ pub fn collect(cx: &mut Context, spec: &ServiceSpec) -> Needs {
     if kept_volumes::is_enabled(spec) {
         needs.slot_volumes = slot_volumes(cx, spec);
     }
-    let is_global = state::mode_of(spec).starts_with("global");
     let has_address = spec.task.container.labels.contains_key(address_ports::LABEL);
-    if has_address && !is_global && spec.task.constraints().is_empty() {
+    if has_address && !is_global(spec) && spec.task.constraints().is_empty() {
         needs
             .this_host
             .get_or_insert("has a port with an address".to_string());
@@ -39,7 +39,7 @@ pub fn collect(cx: &mut Context, spec: &ServiceSpec) -> Needs {
         check_files_left_behind(cx, spec, &needs);
     }
     let has_one_node = needs.this_host.is_some() || names_one_node(spec);
-    needs.is_spread = needs.is_placed && (needs.slots > 1 || is_global) && !has_one_node;
+    needs.is_spread = needs.is_placed && (needs.slots > 1 || is_global(spec)) && !has_one_node;
     needs
 }
 

@@ -3,19 +3,16 @@
 
 use skep_model::api::stack::UnrecordedVolume;
 use skep_model::shell::{inline, quote};
-use skep_model::{STACK_LABEL, ServiceMode, ServiceSpec};
+use skep_model::{STACK_LABEL, ServiceSpec};
 
 use super::context::{Context, pinned_node};
-use crate::core::desired_stack::PROJECT_LABEL;
+use crate::core::desired_stack::{PROJECT_LABEL, is_global};
 use crate::core::kept_volumes::SERVICE_ID;
 use crate::core::needs::VolumeLocation;
 
 /// Returns the service's volumes that exist, but that the swarm has not recorded yet.
 pub fn find_unrecorded(cx: &mut Context, spec: &ServiceSpec) -> Vec<VolumeLocation> {
-    if matches!(
-        spec.mode,
-        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
-    ) {
+    if is_global(spec) {
         return Vec::new();
     }
     let mounts = spec.task.container.mounts.iter();
