@@ -12,13 +12,13 @@ use skep_client::docker_api::SecretOrConfig;
 use skep_client::output::Output;
 use skep_host::say;
 use skep_model::api::Fallible;
-use skep_model::api::alerts::{AlertRow, AlertStatus, AlertTest};
+use skep_model::api::alerts::{AlertStatus, AlertTest};
 use skep_model::{SecretOrConfigId, duration};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK_LABEL, Webhook, host};
 
 use super::json;
 use super::labeled_secrets;
-use super::tables::{relative_time, table};
+use super::tables::{relative_time, render_table};
 
 #[derive(Debug, Subcommand)]
 pub enum AlertCommand {
@@ -128,24 +128,17 @@ async fn fetch_status() -> anyhow::Result<AlertStatus> {
 }
 
 fn format_status(status: &AlertStatus) -> String {
-    let mut rows = table(&["CHECK", "OBJECT", "WRONG", "SINCE", "SENT"]);
-    for AlertRow {
-        check,
-        object,
-        text,
-        since,
-        sent,
-        ..
-    } in &status.issues
-    {
-        let since = since.as_deref().map_or("just now".to_string(), relative_time);
-        let sent = sent.as_deref().map_or("-".to_string(), relative_time);
-        rows.add_row([check, object, text, &since, &sent]);
-    }
-    let rows = match status.issues.as_slice() {
-        [] => "nothing is wrong".to_string(),
-        _ => rows.to_string(),
-    };
+    let rows = status.issues.iter().map(|row| {
+        [
+            row.check.clone(),
+            row.object.clone(),
+            row.text.clone(),
+            row.since.as_deref().map_or("just now".to_string(), relative_time),
+            row.sent.as_deref().map_or("-".to_string(), relative_time),
+        ]
+    });
+    let rows = render_table(&["CHECK", "OBJECT", "WRONG", "SINCE", "SENT"], rows)
+        .unwrap_or_else(|| "nothing is wrong".to_string());
     format!("{rows}\n\n{}", format_delivery(status))
 }
 
@@ -170,6 +163,7 @@ fn format_delivery(status: &AlertStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skep_model::api::alerts::AlertRow;
     use skep_model::api::finding::Severity;
 
     use super::*;

@@ -25,7 +25,7 @@ use skep_routing::certificate::{Certificate, bundle};
 
 use crate::commands::json;
 use crate::commands::labeled_secrets;
-use crate::commands::tables::{join_or, relative_time, table, text_or};
+use crate::commands::tables::{join_or, relative_time, render_table, text_or};
 
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
@@ -124,20 +124,17 @@ pub async fn fetch_list() -> anyhow::Result<CertificateList> {
 }
 
 fn format_certificates(list: &CertificateList) -> String {
-    let mut rows = table(&["NAME", "HOSTS", "FROM", "EXPIRES", "STATE"]);
-    for row in &list.certificates {
-        rows.add_row([
+    let rows = list.certificates.iter().map(|row| {
+        [
             text_or(Some(&row.title), "-"),
             join_or(&row.names, "-"),
             text_or(Some(&row.from), "-"),
             row.expires.as_deref().map_or("-".to_string(), relative_time),
             state_text(row),
-        ]);
-    }
-    let rows = match list.certificates.as_slice() {
-        [] => "no certificate, and no host that wants one".to_string(),
-        _ => rows.to_string(),
-    };
+        ]
+    });
+    let rows = render_table(&["NAME", "HOSTS", "FROM", "EXPIRES", "STATE"], rows)
+        .unwrap_or_else(|| "no certificate, and no host that wants one".to_string());
     match &list.error {
         Some(blocker) => format!("{rows}\n\n{blocker}"),
         None => rows,

@@ -14,7 +14,7 @@ use skep_volume::api::requests::{FindRecoveryPoint, ListBackups, Locate, VolumeL
 
 use super::jobs::{self, DataSource, request};
 use crate::commands::stats::format_bytes;
-use crate::commands::tables::table;
+use crate::commands::tables::render_table;
 
 /// How far a backup's timestamp may be ahead of this host's clock, in seconds.
 const MAX_CLOCK_SKEW_S: i64 = 300;
@@ -76,14 +76,10 @@ pub async fn fetch_all(volume: Option<&str>) -> anyhow::Result<Vec<Backup>> {
 }
 
 pub fn format_backups(backups: Vec<Backup>) -> String {
-    if backups.is_empty() {
-        return "there is no such backup".to_string();
-    }
-    let mut rows = table(&["ID", "TIME", "AGE", "NODE", "VOLUMES", "SIZE", "ADDED"]);
-    for backup in backups {
+    let rows = backups.into_iter().map(|backup| {
         let id = backup.short_id().to_string();
         let volumes = backup.volumes.join(", ");
-        rows.add_row([
+        [
             id,
             format_local_time(backup.at),
             since(backup.at),
@@ -91,9 +87,10 @@ pub fn format_backups(backups: Vec<Backup>) -> String {
             volumes,
             format_bytes(backup.bytes),
             format_bytes(backup.added_bytes),
-        ]);
-    }
-    rows.to_string()
+        ]
+    });
+    render_table(&["ID", "TIME", "AGE", "NODE", "VOLUMES", "SIZE", "ADDED"], rows)
+        .unwrap_or_else(|| "there is no such backup".to_string())
 }
 
 /// The backup whose id begins with this text.

@@ -12,7 +12,7 @@ use skep_volume::api::requests::{CancelJob, JobPhase, JobRow, ListJobs, Request,
 use tokio::time::{Instant, sleep};
 
 use crate::commands::stats::format_bytes;
-use crate::commands::tables::{relative_time, table};
+use crate::commands::tables::{relative_time, render_table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for an unresponsive manager.
@@ -162,22 +162,18 @@ fn progress(row: &JobRow) -> String {
 
 /// Returns `None` if there are no rows.
 pub fn format_jobs(rows: Vec<JobRow>) -> Option<String> {
-    if rows.is_empty() {
-        return None;
-    }
-    let mut output = table(&["STARTED", "JOB", "NODE", "VOLUMES", "STATE", "DETAILS"]);
-    for row in rows {
+    let rows = rows.into_iter().map(|row| {
         let details = progress(&row);
-        output.add_row([
+        [
             relative_time(&format_time(row.created_at)),
             row.kind.as_str().to_string(),
             row.node,
             row.volumes.join(", "),
             row.phase.to_string(),
             details,
-        ]);
-    }
-    Some(output.to_string())
+        ]
+    });
+    render_table(&["STARTED", "JOB", "NODE", "VOLUMES", "STATE", "DETAILS"], rows)
 }
 
 /// Cancels the unfinished jobs of `volume`, or of all volumes if it is `None`. Returns whether there were

@@ -5,7 +5,7 @@ use skep_model::api::moves::{MoveRow, Proposal, ProposedMove};
 use skep_model::shell::quote;
 
 use crate::commands::stats::format_bytes;
-use crate::commands::tables::table;
+use crate::commands::tables::render_table;
 
 /// The assumed transfer rate, for estimating how long a move takes. It corresponds to a network of 1 Gbit/s,
 /// and disks that keep up with it.
@@ -163,20 +163,16 @@ pub fn failure(row: &MoveRow) -> Option<String> {
 
 /// The table of moves in `skep volume job ls`. Returns `None` if there are no rows.
 pub fn moves(rows: Vec<MoveRow>) -> Option<String> {
-    if rows.is_empty() {
-        return None;
-    }
-    let mut table = table(&["VOLUMES", "FROM", "TO", "STATE", "RETAINED"]);
-    for row in rows {
+    let rows = rows.into_iter().map(|row| {
         let retained = row
             .retained
             .iter()
             .map(|retained| format!("{}: {}", retained.node, retained.name));
         let retained = retained.collect::<Vec<_>>().join(", ");
         let state = progress(&row);
-        table.add_row([row.volumes.join(", "), row.from, row.to, state, retained]);
-    }
-    Some(table.to_string())
+        [row.volumes.join(", "), row.from, row.to, state, retained]
+    });
+    render_table(&["VOLUMES", "FROM", "TO", "STATE", "RETAINED"], rows)
 }
 
 #[cfg(test)]
