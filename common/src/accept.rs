@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
@@ -35,6 +35,20 @@ impl Listener for UnixListener {
     async fn try_accept(&self) -> io::Result<UnixStream> {
         Ok(self.accept().await?.0)
     }
+}
+
+/// Opens a TCP listener. Connections in TIME_WAIT do not hold up a restart.
+///
+/// # Errors
+/// Fails if the port is in use, for example.
+pub fn listen(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(backlog)
 }
 
 /// Waits for a connection. Failures are logged, and retried after a delay. Cancelling this future loses no

@@ -34,7 +34,7 @@ pub mod timer_grid;
 pub mod version;
 pub mod watch_channel;
 
-pub use accept::{Listener, accept, next_connection};
+pub use accept::{Listener, accept, listen, next_connection};
 pub use crypto::crypto_provider;
 pub use error_chain::{chain, chain_without};
 pub use file_error::{FileContext, FileError, default_if_not_found, if_found};

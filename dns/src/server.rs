@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::limiter::FairLimiter;
-use tokio::net::{TcpListener, TcpSocket, UdpSocket};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -156,11 +156,12 @@ impl Sockets {
             source,
         })?;
         let local_addr = udp.local_addr().unwrap_or(address);
-        let tcp = bind_tcp(local_addr).map_err(|source| ServerError {
-            address: local_addr,
-            transport: "TCP",
-            source,
-        })?;
+        let tcp =
+            skep_common::listen(local_addr, tcp::MAX_CONNECTIONS.into()).map_err(|source| ServerError {
+                address: local_addr,
+                transport: "TCP",
+                source,
+            })?;
         Ok(Self { udp, tcp, local_addr })
     }
 
@@ -192,15 +193,4 @@ fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     socket_buffers::enlarge_send_buffer(&socket)?;
     socket_buffers::enlarge_receive_buffer(&socket)?;
     UdpSocket::from_std(socket)
-}
-
-fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    // Connections in TIME_WAIT must not hold up a restart.
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(tcp::MAX_CONNECTIONS.into())
 }

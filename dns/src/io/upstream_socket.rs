@@ -4,12 +4,13 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::thread;
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socket, sockopt};
+use skep_common::address::wildcard;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -40,13 +41,7 @@ impl Target {
     /// Opens a connected UDP socket, which receives only from this server.
     pub async fn udp(&self) -> io::Result<UdpSocket> {
         let socket = match self {
-            Self::Host(address) => {
-                let any: IpAddr = match address {
-                    SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-                    SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-                };
-                UdpSocket::bind((any, 0)).await?
-            }
+            Self::Host(address) => UdpSocket::bind((wildcard(address.ip()), 0)).await?,
             Self::Container(server) => {
                 UdpSocket::from_std(open_in_namespace(server, SockType::Datagram).await?.into())?
             }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use skep_common::{chain, next_connection};
 use skep_model::{CertClaims, MAX_MESSAGE_SIZE};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
@@ -83,23 +83,13 @@ pub struct ServerError {
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
     let mut retries = 0..BIND_RETRIES;
     loop {
-        match listen(address) {
+        match skep_common::listen(address, BACKLOG) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries.next().is_some() => {
                 tokio::time::sleep(BIND_RETRY_DELAY).await;
             }
             bound => return bound.map_err(|source| ServerError { address, source }),
         }
     }
-}
-
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
 }
 
 pub type Stream = Closable<TlsStream<TcpStream>>;
