@@ -103,10 +103,7 @@ fn excluded_nodes(
     service: &Service,
     latest_tasks: &BTreeMap<SlotKey, &Task>,
 ) -> Option<Explanation> {
-    let is_global = matches!(
-        service.spec.mode,
-        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
-    );
+    let is_global = is_global(&service.spec);
     let nodes = state.nodes.values().filter(|node| is_global && !node.has_left);
     let nodes = nodes.filter(|node| !latest_tasks.contains_key(&SlotKey::Node(&node.id)));
     let nodes: Vec<NodeExplanation> = nodes

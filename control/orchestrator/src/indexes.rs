@@ -9,7 +9,7 @@ use crate::gateway::{self, name_bindings};
 use crate::indexed_table::{By, Indexed, pair};
 use crate::network::policy;
 use crate::placement_labels;
-use crate::state::{has_ended, is_live, networks_of, should_run};
+use crate::state::{has_ended, is_global, is_live, networks_of, should_run};
 
 type Key<'a> = (By, Cow<'a, str>);
 
@@ -74,11 +74,7 @@ impl Indexed for Service {
                 .into_iter()
                 .map(|name| (By::RefersTo, name.into())),
         );
-        let is_global = matches!(
-            self.spec.mode,
-            Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
-        );
-        keys.extend(mark(By::Global, is_global));
+        keys.extend(mark(By::Global, is_global(&self.spec)));
         if let Some(group) = placement_labels::group(&self.spec) {
             keys.extend([key(By::Group, group), key(By::Group, "")]);
         }

@@ -215,6 +215,14 @@ pub fn mode_of(spec: &ServiceSpec) -> &'static str {
     }
 }
 
+/// Whether the service or job has one task on each node that qualifies.
+pub fn is_global(spec: &ServiceSpec) -> bool {
+    matches!(
+        spec.mode,
+        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+    )
+}
+
 /// Whether the service's tasks run to completion.
 pub fn is_job(spec: &ServiceSpec) -> bool {
     matches!(

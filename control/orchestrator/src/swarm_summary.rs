@@ -9,7 +9,7 @@ use skep_model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, 
 
 use crate::crash_loop::is_slot_complete;
 use crate::gateway::is_exposed;
-use crate::state::{By, ClusterState, is_completed, is_job, occupies_slot, should_run};
+use crate::state::{By, ClusterState, is_completed, is_global, is_job, occupies_slot, should_run};
 
 /// The task counts that `docker service ls` shows in the column REPLICAS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -84,10 +84,7 @@ impl<'a> ServiceTasks<'a> {
 
     /// Whether the service or job has one task on each node that qualifies.
     pub fn is_global(&self) -> bool {
-        matches!(
-            self.service.spec.mode,
-            Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
-        )
+        is_global(&self.service.spec)
     }
 
     /// Whether the service publishes a port or has a route, so that clients need a running task.

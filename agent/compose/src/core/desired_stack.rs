@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use serde::Serialize;
 use skep_model::{IpamConfig, Labels, SecretOrConfigKind, SecretOrConfigSpec, ServiceSpec};
-use skep_orchestrator::state::mode_of;
 
 use super::needs::Needs;
 use super::project::Condition;
@@ -132,9 +131,4 @@ impl Report {
         ensure!(errors.is_empty(), "nothing was deployed:\n  {errors}");
         Ok(())
     }
-}
-
-/// Whether the service is a global service or a global job.
-pub fn is_global(spec: &ServiceSpec) -> bool {
-    mode_of(spec).starts_with("global")
 }

@@ -8,10 +8,9 @@ use skep_model::{
     NodeId, RestartCondition, ServiceMode, ServiceSpec, StringEnum, TaskId, TaskState, UpdateState,
 };
 use skep_orchestrator::cron::SCHEDULE_LABEL;
-use skep_orchestrator::state::is_job;
+use skep_orchestrator::state::{is_global, is_job};
 use skep_orchestrator::update_settings::DEADLINE_LABEL;
 
-use super::desired_stack::is_global;
 use super::project::Condition;
 
 /// How long new tasks must keep running before the service counts as deployed. Does not apply if the swarm

@@ -9,11 +9,11 @@ use prost::Message;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use skep_model::*;
-use skep_orchestrator::state::{By, ClusterState, is_job, replicas_of};
+use skep_orchestrator::state::{By, ClusterState, is_global, is_job, replicas_of};
 
 use super::docker_tasks::{Shortfall, shortfall};
 use super::inventory::{Inventories, TaskContainer};
-use super::service_requirements::{has_host_data, has_variable_source, is_global};
+use super::service_requirements::{has_host_data, has_variable_source};
 use super::swarmkit::{OldService, OldSwarm, OldTask};
 use super::undo::is_held;
 

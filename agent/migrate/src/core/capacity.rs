@@ -10,9 +10,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::constraint::{allows_node, fits_platform};
-use skep_orchestrator::state::{is_job, replicas_of};
-
-use super::service_requirements::is_global;
+use skep_orchestrator::state::{is_global, is_job, replicas_of};
 
 /// The log drivers that every Engine has.
 const BUILTIN_LOG_DRIVERS: [&str; 12] = [

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use skep_model::*;
+use skep_orchestrator::state::is_global;
 
-use super::service_requirements::{is_global, restart_condition, restarts_without_limit};
+use super::service_requirements::{restart_condition, restarts_without_limit};
 use super::swarmkit::{OldService, OldSwarm, OldTask};
 
 /// A service that runs fewer tasks than before.

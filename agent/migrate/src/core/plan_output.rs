@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::state::{ClusterState, is_global, node_name};
 use skep_orchestrator::volume_data::affinity;
 
 use super::capacity::is_eligible;
 use super::loss_notes::lines;
 use super::service_groups::{Group, groups};
-use super::service_requirements::{host_data, is_global};
+use super::service_requirements::host_data;
 use super::swarmkit::OldSwarm;
 use super::translate::Translation;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::placement_labels::AFFINITY_LABEL;
-use skep_orchestrator::state::{ClusterState, is_job, replicas_of};
+use skep_orchestrator::state::{ClusterState, is_global, is_job, replicas_of};
 use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_orchestrator::{constraint, gateway, labels};
 
@@ -16,13 +16,6 @@ use super::swarmkit::OldTask;
 /// If this label of a service is `false`, the service stops in Docker Swarm before it starts in Skep. `true` lets
 /// a service without data run in both, even if it looks like a scheduler.
 pub const OVERLAP_LABEL: &str = "skep.migrate.overlap";
-
-pub fn is_global(spec: &ServiceSpec) -> bool {
-    matches!(
-        spec.mode,
-        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
-    )
-}
 
 /// System directories that global services mount to monitor their hosts, often without `read_only`.
 const SYSTEM_DIRS: [&str; 7] = [

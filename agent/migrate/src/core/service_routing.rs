@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use skep_model::*;
 use skep_network::port_forwarding::core::table::{ForwardedPort, ForwardingTable};
-use skep_orchestrator::state::{ClusterState, is_assigned, is_job, node_name, should_run, task_name};
+use skep_orchestrator::state::{
+    ClusterState, is_assigned, is_global, is_job, node_name, should_run, task_name,
+};
 
 use super::forwarded_ports::{forwardable_ports, would_trust_hosts};
 use super::service_groups::groups;
-use super::service_requirements::{can_run_on, in_both_swarms, is_global};
+use super::service_requirements::{can_run_on, in_both_swarms};
 use super::swarmkit::OldSwarm;
 
 /// Maps each service id to the ids of the nodes on which the service has a running task.

@@ -20,7 +20,7 @@ use skep_migrate_common::loss::Loss;
 use skep_model::feature_level;
 use skep_model::*;
 use skep_orchestrator::backup_file::Backup;
-use skep_orchestrator::state::{ClusterState, networks_of, node_name};
+use skep_orchestrator::state::{ClusterState, is_global, networks_of, node_name};
 use skep_orchestrator::{labels, unmigrated_nodes};
 
 pub use self::builder::TranslateOptions;
@@ -31,7 +31,6 @@ use super::firewall::{self, Firewall};
 use super::inventory::note_missing_files;
 use super::loss_notes::Notes;
 use super::network_differences;
-use super::service_requirements::is_global;
 use super::swarmkit::OldSwarm;
 use super::ufw;
 

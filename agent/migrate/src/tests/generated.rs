@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use skep_migrate_common::loss::Loss;
 use skep_model::*;
-use skep_orchestrator::state::{ClusterState, is_assigned, node_name, should_run};
+use skep_orchestrator::state::{ClusterState, is_assigned, is_global, node_name, should_run};
 use skep_sim::SeededRng;
 
 use super::planners::{apply, join, open_session, settle};
 use super::random_swarms::{BROKEN, change_under_running_tasks, random_swarm, schedule};
 use super::*;
 use crate::core::loss_notes::Notes;
-use crate::core::service_requirements::{has_host_data, is_global, restarts_without_limit};
+use crate::core::service_requirements::{has_host_data, restarts_without_limit};
 use crate::core::swarmkit::OldTask;
 use crate::core::undo::{Scope, Step, compare};
 

@@ -2,11 +2,10 @@
 
 use skep_model::*;
 use skep_orchestrator::constraint::allows_node;
-use skep_orchestrator::state::{node_name, replicas_of};
+use skep_orchestrator::state::{is_global, node_name, replicas_of};
 use skep_sim::SeededRng;
 
 use crate::core::loss_notes::Notes;
-use crate::core::service_requirements::is_global;
 use crate::core::swarmkit::{OldService, OldSwarm, OldTask};
 
 const GIB: i64 = 1 << 30;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use skep_client::docker_api::Service;
 use skep_model::{Mount, ServiceMode, ServiceSpec, address_ports, device_label};
+use skep_orchestrator::state::is_global;
 use skep_orchestrator::volume_data::bind_mounts;
 use skep_orchestrator::{constraint, state};
 
 use super::context::{Context, pinned_node};
 use super::host_paths::{Storage, is_on_every_host, storage};
 use super::volumes;
-use crate::core::desired_stack::is_global;
 use crate::core::kept_volumes::{self, SERVICE_ID, SLOT};
 use crate::core::needs::{HostPath, Needs, VolumeLocation};
 

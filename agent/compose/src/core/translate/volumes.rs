@@ -4,9 +4,10 @@
 use skep_model::api::stack::UnrecordedVolume;
 use skep_model::shell::{inline, quote};
 use skep_model::{STACK_LABEL, ServiceSpec};
+use skep_orchestrator::state::is_global;
 
 use super::context::{Context, pinned_node};
-use crate::core::desired_stack::{PROJECT_LABEL, is_global};
+use crate::core::desired_stack::PROJECT_LABEL;
 use crate::core::kept_volumes::SERVICE_ID;
 use crate::core::needs::VolumeLocation;
 

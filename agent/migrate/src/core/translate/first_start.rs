@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::placement_labels::has_local_data;
-use skep_orchestrator::state::{is_job, node_name};
+use skep_orchestrator::state::{is_global, is_job, node_name};
 
 use super::history::latest_tasks;
 use crate::core::capacity::{Workload, is_eligible, is_sure_to_fit, unschedulable_reason};
 use crate::core::inventory::{Inventories, has_undistributed_image};
 use crate::core::loss_notes::Notes;
-use crate::core::service_requirements::{has_host_data, is_global};
+use crate::core::service_requirements::has_host_data;
 use crate::core::swarmkit::{OldService, OldSwarm, OldTask};
 
 /// Returns the services that might lose tasks if the scheduler chose their nodes.

@@ -8,11 +8,11 @@ use skep_migrate_common::loss::Loss;
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::placement_labels::has_local_data;
-use skep_orchestrator::state::{is_job, replicas_of};
+use skep_orchestrator::state::{is_global, is_job, replicas_of};
 
 use super::builder::Builder;
 use crate::core::docker_tasks;
-use crate::core::service_requirements::{has_host_data, is_global, restart_condition};
+use crate::core::service_requirements::{has_host_data, restart_condition};
 use crate::core::swarmkit::{OldService, OldSwarm, OldTask};
 
 impl Builder<'_> {

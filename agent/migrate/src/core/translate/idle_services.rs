@@ -5,11 +5,11 @@
 use skep_migrate_common::loss::Loss;
 use skep_model::*;
 use skep_orchestrator::constraint::allows_node;
-use skep_orchestrator::state::{is_job, node_name};
+use skep_orchestrator::state::{is_global, is_job, node_name};
 use skep_template::{TemplateValues, expand};
 
 use super::builder::Builder;
-use crate::core::service_requirements::{has_variable_source, host_data, is_global};
+use crate::core::service_requirements::{has_variable_source, host_data};
 use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {

@@ -10,7 +10,7 @@ use skep_model::*;
 use skep_orchestrator::placement_labels::{AFFINITY_LABEL, IGNORE_CONSTRAINTS_LABEL};
 use skep_orchestrator::secret_config;
 use skep_orchestrator::state::{
-    By, ClusterState, has_ended, is_job, mode_of, node_name, replicas_of, should_run,
+    By, ClusterState, has_ended, is_global, is_job, mode_of, node_name, replicas_of, should_run,
 };
 use skep_orchestrator::volume_data::affinity;
 use skep_orchestrator::volume_data::records::pins;
@@ -21,7 +21,7 @@ use super::scope::Scope;
 use super::skep_only_features;
 use crate::core::loss_notes::Notes;
 use crate::core::service_requirements::{
-    has_host_data, host_data, is_global, restart_condition, restarts_without_limit,
+    has_host_data, host_data, restart_condition, restarts_without_limit,
 };
 use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::node_named;

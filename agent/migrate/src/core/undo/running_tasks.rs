@@ -3,7 +3,7 @@
 
 use skep_migrate_common::loss::Loss;
 use skep_model::*;
-use skep_orchestrator::state::{By, ClusterState, is_job, node_name, replicas_of, should_run};
+use skep_orchestrator::state::{By, ClusterState, is_global, is_job, node_name, replicas_of, should_run};
 
 use super::desired::{DesiredState, docker_node};
 use super::scope::Scope;
@@ -11,7 +11,6 @@ use crate::core::availability;
 use crate::core::capacity::{Workload, is_sure_to_fit};
 use crate::core::import::dependency_ids;
 use crate::core::loss_notes::Notes;
-use crate::core::service_requirements::is_global;
 use crate::core::swarmkit::OldSwarm;
 use crate::core::unfinished_updates::{self, TaskVersion};
 
