@@ -5,6 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// Whether the volume is anonymous. Docker names such a volume with 64 hexadecimal digits.
+pub fn is_anonymous(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// A wildcard in an inventory request, which matches all Docker volumes of the node.
 pub const ALL_VOLUMES: &str = "*";
 

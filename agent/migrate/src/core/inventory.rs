@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skep_migrate_common::loss::Loss;
 use skep_model::shell::quote;
+use skep_model::volume_inventory::is_anonymous;
 use skep_model::{NodeId, ServiceId, ServiceSpec, TaskId};
 use skep_orchestrator::state::ClusterState;
 
@@ -49,11 +50,6 @@ impl TaskContainer {
     pub fn volumes(&self) -> impl Iterator<Item = (&String, &String)> {
         self.mounts.iter().filter(|(_, source)| !source.starts_with('/'))
     }
-}
-
-/// Whether the volume is anonymous. Docker names such a volume with 64 hexadecimal digits.
-pub fn is_anonymous(volume: &str) -> bool {
-    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns the plan's section on the anonymous volumes of running tasks. `hosts` yields each host's name and

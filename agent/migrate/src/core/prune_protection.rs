@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::inventory::{Inventory, TaskContainer, is_anonymous};
+use skep_model::volume_inventory::is_anonymous;
+
+use super::inventory::{Inventory, TaskContainer};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {

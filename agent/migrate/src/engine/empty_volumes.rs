@@ -7,10 +7,10 @@ use anyhow::Context;
 use skep_client::json_accessors::text;
 use skep_host::say;
 use skep_migrate_common::port_forwarding::state_dir;
+use skep_model::volume_inventory::is_anonymous;
 use skep_volume::local::last_seen::LastSeen;
 
 use super::inventory;
-use crate::core::inventory::is_anonymous;
 
 /// Call this before the tasks stop, and again afterwards, because a task may write or delete files as it stops.
 /// A call after a reboot does not mistake a disk that is not mounted for an empty volume.

@@ -11,6 +11,7 @@ use futures_util::{StreamExt, future, stream};
 use skep_common::{FileContext, FileError, disk, if_found};
 use skep_docker::engine::Engine;
 use skep_model::VolumeNames;
+use skep_model::volume_inventory::is_anonymous;
 use tokio::time::{sleep, timeout};
 
 use crate::error::VolumeError;
@@ -63,11 +64,6 @@ pub(super) fn changes(engine: &Engine) -> BoxStream<'static, ()> {
     let events = events.take_while(|event| future::ready(event.is_ok()));
     let named = events.filter(|event| future::ready(event.as_ref().is_ok_and(|name| !is_anonymous(name))));
     named.map(drop).boxed()
-}
-
-/// Docker names an anonymous volume with 64 hexadecimal digits.
-fn is_anonymous(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns [`VolumeNames::names`]. Reads the disk, because Docker's own list waits for every volume plugin. Blocks.

@@ -83,13 +83,10 @@ pub fn move_mac_address(body: &mut Value) {
     }
 }
 
-/// Whether the Engine generated the volume's name, as it does for anonymous volumes.
-pub fn is_anonymous(volume: &str) -> bool {
-    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
 #[cfg(test)]
 mod tests {
+    use skep_model::volume_inventory::is_anonymous;
+
     use super::*;
 
     #[test]

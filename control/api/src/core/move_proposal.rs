@@ -5,13 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::api::moves::{MoveRow, Proposal, ProposedMove, RetainedVolume, SkippedMove};
-use skep_model::volume_inventory::Inventory;
+use skep_model::volume_inventory::{Inventory, is_anonymous};
 use skep_model::{MovePhase, Node, NodeId, NodeState, StringEnum, TaskState, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name, should_run};
 use skep_orchestrator::volume::moves::{MoveGroup, VolumeUsers};
 use skep_orchestrator::volume_data::local_volumes;
-
-use super::engine_compat::is_anonymous;
 
 /// A node to which volumes could be moved.
 pub struct Target<'a> {

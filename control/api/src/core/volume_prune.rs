@@ -3,8 +3,10 @@
 
 use serde::Deserialize;
 
+use skep_model::volume_inventory::is_anonymous;
+
 use super::dto::Labels;
-use super::engine_compat::{PRUNE_KEEPS_NAMED_VOLUMES, is_anonymous};
+use super::engine_compat::PRUNE_KEEPS_NAMED_VOLUMES;
 use super::filter::Filters;
 use super::version::ApiVersion;
 
