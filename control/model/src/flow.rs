@@ -65,6 +65,17 @@ pub struct FlowEnd {
     pub is_swarm_address: bool,
 }
 
+impl FlowEnd {
+    /// The name by which a rule refers to the service or plain container, or `None` if the end is neither.
+    pub fn container(&self) -> Option<String> {
+        match (self.service.as_str(), self.task.as_str()) {
+            ("", "") => None,
+            ("", container) => Some(format!("container/{container}")),
+            (service, _) => Some(service.to_string()),
+        }
+    }
+}
+
 /// The response to `GET /skep/flows/history` and `GET /skep/node/flows/history`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -95,7 +95,7 @@ impl Suggestions {
     }
 
     fn add_refusal(&mut self, Flow { from, to, .. }: &Flow) {
-        if let Some(client) = container_name(from)
+        if let Some(client) = from.container()
             && !to.service.is_empty()
         {
             let server = self.services.entry(to.service.clone()).or_default();
@@ -112,13 +112,13 @@ impl Suggestions {
         {
             self.services.entry(service.clone()).or_default();
         }
-        let Some(client) = container_name(from) else {
+        let Some(client) = from.container() else {
             return;
         };
         // Only the server's label admits a client on an isolated network, and a plain container has no label.
         if flow.rule.starts_with(ISOLATE_LABEL) && to.service.is_empty() {
             if let Some(observed) = self.services.get_mut(&from.service) {
-                let server = container_name(to).unwrap_or_else(|| to.name.clone());
+                let server = to.container().unwrap_or_else(|| to.name.clone());
                 observed.uncovered.insert(format!("{server} ({})", flow.rule));
             }
             return;
@@ -313,19 +313,10 @@ fn is_request(flow: &Flow) -> bool {
         (Some(is_reply), _) => !is_reply,
         _ if flow.opens => true,
         (_, "tcp") => is_from_client_port && is_to_server_port,
-        (_, "udp") if is_from_client_port || container_name(&flow.to).is_some() => is_to_server_port,
+        (_, "udp") if is_from_client_port || flow.to.container().is_some() => is_to_server_port,
         // A datagram to the outside may be a published port's reply, and NAT gives clients any user port.
         (_, "udp") => flow.to.port < FIRST_USER_PORT,
         (_, protocol) => protocol != "icmp",
-    }
-}
-
-/// The name by which a rule refers to the container, or `None` if the end is not a container.
-fn container_name(end: &FlowEnd) -> Option<String> {
-    match (end.service.as_str(), end.task.as_str()) {
-        ("", "") => None,
-        ("", container) => Some(format!("container/{container}")),
-        (service, _) => Some(service.to_string()),
     }
 }
 
@@ -333,7 +324,7 @@ fn container_name(end: &FlowEnd) -> Option<String> {
 /// rule. They need none if they go to the node's DNS server, to a container other than the gateway, or to a
 /// multicast group.
 fn destination(end: &FlowEnd) -> Option<String> {
-    if let Some(name) = container_name(end) {
+    if let Some(name) = end.container() {
         return (name == gateway::NAME).then_some(name);
     }
     let address: IpAddr = end.address.parse().ok()?;

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skep_model::{FLOW_RETENTION, Flow, FlowEnd, FlowHistory, OUTSIDE_CLIENTS, Timestamp};
+use skep_model::{FLOW_RETENTION, Flow, FlowHistory, OUTSIDE_CLIENTS, Timestamp};
 
 /// The max number of kinds on a node.
 const MAX_KINDS: usize = 4096;
@@ -30,20 +30,11 @@ impl Group {
         let owner = if is_outside { &flow.to } else { &flow.from };
         Self {
             // Unnamed addresses share a group, so that they cannot create any number of groups.
-            owner: container(owner).unwrap_or_default(),
+            owner: owner.container().unwrap_or_default(),
             is_outside,
             is_refused: flow.refused || !flow.dropped.is_empty(),
             has_known_client: flow.opens,
         }
-    }
-}
-
-/// The service or plain container at this end.
-fn container(end: &FlowEnd) -> Option<String> {
-    match (end.service.as_str(), end.task.as_str()) {
-        ("", "") => None,
-        ("", container) => Some(format!("container/{container}")),
-        (service, _) => Some(service.to_string()),
     }
 }
 
@@ -54,7 +45,7 @@ fn kind(flow: &Flow) -> String {
         } else {
             &end.name
         };
-        format!("{} {}", container(end).as_ref().unwrap_or(name), end.port)
+        format!("{} {}", end.container().as_ref().unwrap_or(name), end.port)
     });
     let verdict = format!(
         "{} {} {} {}",
@@ -160,7 +151,7 @@ impl History {
         let mut named: BTreeMap<&Group, BTreeMap<&str, &Flow>> = BTreeMap::new();
         for flow in flows {
             let to = &flow.to;
-            if !to.name.is_empty() || to.address.is_empty() || container(to).is_some() {
+            if !to.name.is_empty() || to.address.is_empty() || to.container().is_some() {
                 continue;
             }
             let Some((group, kinds)) = self.groups.get_key_value(&Group::of(flow)) else {
@@ -232,6 +223,8 @@ impl History {
 
 #[cfg(test)]
 mod tests {
+    use skep_model::FlowEnd;
+
     use super::*;
 
     fn flow(client: &str, port: u16, at: Timestamp) -> Flow {
