@@ -16,6 +16,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_host::io::system;
 use skep_common::FileError;
 use skep_common::backoff::Backoff;
 use skep_common::timer_grid;
@@ -302,7 +303,7 @@ impl Reconciler {
         self.backoffs
             .retain(|id, _| self.observed.retry_at.contains_key(id));
         let before = self.observed.statuses.clone();
-        let plan = plan(&desired, &self.observed, now, unix_nanos());
+        let plan = plan(&desired, &self.observed, now, system::now());
         for action in &plan.actions {
             self.execute(action.clone(), &desired);
         }
@@ -393,7 +394,7 @@ impl Reconciler {
                         message,
                         TaskError::new(reason, err),
                         container,
-                        unix_nanos(),
+                        system::now(),
                     );
                     tracing::info!(task = %task_id, state = %message, err = without_output(&status), "task ended");
                     self.observed.statuses.insert(task_id, status);
@@ -424,7 +425,7 @@ impl Reconciler {
         let Some(status) = status else { return };
         status.err = reason.to_string();
         status.reason.clear();
-        status.timestamp = unix_nanos();
+        status.timestamp = system::now();
         self.publish();
     }
 
@@ -468,9 +469,4 @@ impl Reconciler {
 
 fn log_status(status: &TaskStatus) {
     tracing::info!(state = ?status.state(), err = without_output(status), "the task's status has changed");
-}
-
-/// Unix time in nanoseconds.
-fn unix_nanos() -> i64 {
-    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }
