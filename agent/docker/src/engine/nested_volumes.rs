@@ -11,6 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use bollard::models::{
     ContainerInspectResponse, HostConfig, Mount, MountPoint, MountType, MountVolumeOptions,
 };
+use skep_model::volume_inventory::is_anonymous;
 
 use super::create::label;
 use crate::core::slot_paths::{MOUNTS_SUFFIX, SLOTS_DIR};
@@ -208,8 +209,7 @@ pub fn may_have_anonymous(mounts: &[MountPoint]) -> bool {
             .iter()
             .filter(|mount| mount.name.as_ref().is_some_and(|name| !name.is_empty()))
     };
-    let is_generated = |name: &String| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let mut anonymous = volumes().filter(|mount| mount.name.as_ref().is_some_and(is_generated));
+    let mut anonymous = volumes().filter(|mount| mount.name.as_deref().is_some_and(is_anonymous));
     anonymous.any(|inner| {
         volumes().any(|outer| {
             outer.name != inner.name && path(&inner.destination).starts_with(path(&outer.destination))
