@@ -16,7 +16,6 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_host::io::system;
 use skep_common::FileError;
 use skep_common::backoff::Backoff;
 use skep_common::timer_grid;
@@ -26,6 +25,7 @@ use skep_docker::engine::{Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::error_format::chain;
+use skep_host::io::system;
 use skep_model::desired_state::DesiredState;
 use skep_model::docker_socket::Sockets;
 use skep_model::{TaskId, TaskState, TaskStatus};
