@@ -1,4 +1,4 @@
-//! Accepts connections, and decides what happens when accepting fails.
+//! Opens TCP listeners, accepts connections, and decides what happens when accepting fails.
 
 use std::fmt::Debug;
 use std::io;

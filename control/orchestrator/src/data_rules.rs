@@ -122,7 +122,7 @@ impl<'a> DataRules<'a> {
     }
 }
 
-/// Whether the task's pins and the node's availability allow the assignment.
+/// Whether the task's data and the node's availability allow the assignment.
 pub fn allows(state: &ClusterState, task: &Task, node: &Node) -> bool {
     is_available(state, node, task) && DataPlacement::for_task(state, task).allows(&node.id)
 }

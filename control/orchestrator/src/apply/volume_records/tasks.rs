@@ -219,6 +219,8 @@ fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
 /// Called when a task's process has started. For each of its volumes that adopts the node's existing data
 /// (`Adopt`), notes in the `VolumeRecord` that the node has the data. For other volumes, a running task is no
 /// proof of that, because it may have started on an earlier generation. They wait for the node's report.
+///
+/// `is_data_non_local` comes from the node's report, and is stored in the task if its volumes may be elsewhere.
 pub fn on_started(state: &mut ClusterState, at: ApplyContext, task: &mut Task, is_data_non_local: bool) {
     task.is_data_non_local |= is_data_non_local && local_volumes::may_be_elsewhere(state, task);
     let task = &*task;
