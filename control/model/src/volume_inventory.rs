@@ -38,3 +38,14 @@ pub struct InventoryVolume {
     /// name.
     pub failed_precondition: Option<String>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_anonymous_volumes() {
+        assert!(is_anonymous(&"0a".repeat(32)));
+        assert!(!is_anonymous("data") && !is_anonymous(&"xy".repeat(32)));
+    }
+}

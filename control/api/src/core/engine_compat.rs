@@ -85,8 +85,6 @@ pub fn move_mac_address(body: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::volume_inventory::is_anonymous;
-
     use super::*;
 
     #[test]
@@ -141,11 +139,5 @@ mod tests {
             "the start interval of a health check needs version 1.44 of the Docker Engine's API, this node has 1.41"
         );
         assert!(unsupported_signal(old).is_some() && unsupported_signal(new).is_none());
-    }
-
-    #[test]
-    fn detects_anonymous_volumes() {
-        assert!(is_anonymous(&"0a".repeat(32)));
-        assert!(!is_anonymous("data") && !is_anonymous(&"xy".repeat(32)));
     }
 }
